@@ -106,7 +106,8 @@ impl LockApi {
         let instance = Arc::new(Instance::new(task)?);
         let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
         callers.retain(|caller| caller.strong_count() > 0);
-        let (mut of_tenant, mut of_attempt) = (0, 0);
+        let mut of_tenant = 0;
+        let mut of_attempt = 0;
         for caller in callers.iter().filter_map(Weak::upgrade) {
             of_tenant += usize::from(caller.task.tenant == instance.task.tenant);
             of_attempt += usize::from(caller.task.attempt == instance.task.attempt);
@@ -148,7 +149,8 @@ impl Builtin for LockApi {
         retired: CancellationToken,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         Box::pin(async move {
-            let (api, admitted) = (&self, &self.admit(caller));
+            let api = &self;
+            let admitted = &self.admit(caller);
             let service = service_fn(|request| async move {
                 Ok::<_, Infallible>(match admitted {
                     Ok(instance) => Box::pin(api.answer(instance, request))

@@ -169,7 +169,8 @@ impl ServiceNetwork {
         let mut last_error = self.sync(None);
         unlink_containers(&self.config.cgroup_root, |attempt| !recovered.contains(&attempt));
         lock(&self.hosts).remove_leftovers();
-        let (network, mut received) = (Arc::clone(self), self.received.subscribe());
+        let network = Arc::clone(self);
+        let mut received = self.received.subscribe();
         tasks.spawn_until_stop("agent.network", OnFailure::StopProcess, async move {
             loop {
                 let _ = timeout(SYNC_INTERVAL, received.changed()).await;
@@ -272,7 +273,8 @@ impl ServiceNetwork {
     /// Returns true if the routes are recent enough to contain the names that an attempt expects.
     pub(crate) fn has_names_for(&self, launch: &Launch) -> bool {
         let Some(discovery) = &launch.params.discovery else { return true };
-        let (scope, own) = (Scope::of(launch), discovery.name.as_ref().map(|_| launch.attempt));
+        let scope = Scope::of(launch);
+        let own = discovery.name.as_ref().map(|_| launch.attempt);
         lock(&self.state).routes.as_ref().is_some_and(|routes| routes.covers(&scope, own))
     }
 
@@ -363,7 +365,8 @@ impl Registry for ServiceNetwork {
     }
 
     fn attach(&self, launch: &Launch, endpoint: Endpoint) -> Result<Option<PathBuf>, String> {
-        let (name, scope) = (&launch.name, Scope::of(launch));
+        let name = &launch.name;
+        let scope = Scope::of(launch);
         let address = if let TaskNetwork::Private(address) = endpoint.network { Some(address) } else { None };
         let hosts = address.map(|_| lock(&self.hosts).acquire(name, &scope, HostsFile::Shared)).transpose();
         let virtual_ip = launch.instance_name().map(|name| name.virtual_ip);

@@ -206,7 +206,8 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     }
     let offered: BTreeSet<ExecutorKind> = deps.executors.iter().map(|executor| executor.kind()).collect();
     let health = deps.executors.iter().flat_map(|executor| executor.offered_kinds());
-    let (data_dir, boot_id) = (ensure_dir(config.data_dir.clone())?, boot_id()?);
+    let data_dir = ensure_dir(config.data_dir.clone())?;
+    let boot_id = boot_id()?;
     let contact = ContactFile::open(journal_id(&data_dir)?, &data_dir, &boot_id);
     let paths = Paths { data_dir: data_dir.clone(), contact: contact.path().to_owned() };
     let run_dirs = RunDirs::new(inventory.run_dirs.clone());
@@ -305,7 +306,8 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         handle: handle.clone(),
         tasks: tasks.clone(),
     });
-    let (stop, runtime) = (tasks.token(), runtime::Handle::current());
+    let stop = tasks.token();
+    let runtime = runtime::Handle::current();
     let run = move || runtime.block_on(driver.run(receiver, stop));
     tasks.spawn_thread("agent.supervisor", run).map_err(Error::Thread)?;
     Ok(handle)
@@ -323,7 +325,8 @@ fn inventory(config: &Config) -> Result<Inventory, Error> {
         Some(shared) => (ensure_dir(shared.path.clone())?, Some(shared.name.clone())),
         None => (ensure_dir(config.data_dir.join(RUNS))?, None),
     };
-    let (capacity, attributes) = (config.capacity.clone(), config.attributes.clone());
+    let capacity = config.capacity.clone();
+    let attributes = config.attributes.clone();
     let data_dir = config.data_dir.clone();
     Ok(Inventory { capacity, attributes, data_dir, run_dirs, shared })
 }

@@ -115,7 +115,8 @@ impl Monitors {
     }
 
     fn describe(&self, handle: AttemptHandle, supervisor: &Supervisor) -> Option<Instance> {
-        let (attempt, location) = (supervisor.attempts().get(handle)?, supervisor.locate(handle)?);
+        let attempt = supervisor.attempts().get(handle)?;
+        let location = supervisor.locate(handle)?;
         Some(Instance {
             attempt: handle,
             service: attempt.service()?.clone(),
@@ -132,7 +133,8 @@ type Readiness = Option<Result<(), String>>;
 
 impl Monitor {
     async fn check(&self, verdicts: watch::Sender<Readiness>) {
-        let (instance, since) = (&self.instance, Now::read().boot);
+        let instance = &self.instance;
+        let since = Now::read().boot;
         let mut verdict = Verdict::new(&instance.service.health, instance.started);
         loop {
             let outcome = checks::run(instance, since).await;
@@ -146,9 +148,11 @@ impl Monitor {
 
     async fn measure(&self) {
         let limit = self.instance.service.recycle_memory;
-        let (mut previous, mut has_warned): (Option<(BootTime, u64)>, _) = (None, false);
+        let mut previous: Option<(BootTime, u64)> = None;
+        let mut has_warned = false;
         loop {
-            let (metrics, usage) = (self.instance.reported_metrics().await, self.instance.usage().await);
+            let metrics = self.instance.reported_metrics().await;
+            let usage = self.instance.usage().await;
             let current = usage.map(|usage| (Now::read().boot, usage.usage.cpu_us));
             let cpu_milli = previous.zip(current).and_then(|((then, before_us), (now, after_us))| {
                 after_us.checked_sub(before_us)?.checked_div(now.since(then).0)
@@ -171,7 +175,8 @@ impl Monitor {
 
     /// Passes each change of the status to the supervisor.
     async fn report(&self, mut verdicts: watch::Receiver<Readiness>, handle: AgentHandle) {
-        let (mut samples, mut reported) = (self.sample.subscribe(), None);
+        let mut samples = self.sample.subscribe();
+        let mut reported = None;
         loop {
             let over_memory = samples.borrow().over_memory;
             let status = verdicts.borrow().clone().map(|verdict| HealthStatus {

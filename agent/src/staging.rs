@@ -216,8 +216,9 @@ impl Stager {
         let network =
             self.network.clone().filter(|network| grace > Millis(0) && network.needs_drain(attempt));
         let Some(network) = network else { return lock(executor).stop(attempt, grace) };
-        let (executor, exit, stop_on_exit) =
-            (Arc::clone(executor), self.tasks.token(), self.stop_tasks_on_exit);
+        let executor = Arc::clone(executor);
+        let exit = self.tasks.token();
+        let stop_on_exit = self.stop_tasks_on_exit;
         let _entered = self.runtime.enter();
         self.tasks.spawn("agent.drain", OnFailure::Log, async move {
             // Otherwise, the next agent process resumes the drain.

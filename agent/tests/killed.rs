@@ -324,8 +324,11 @@ impl Agent {
         let found = executor.recover(opened.launches(ExecutorKind::Exec));
         let (supervisor, journal) = opened.resume(found, None, Now::read());
         let runner = EffectRunner::new(journal, vec![Box::new(executor)], paths);
-        let (session, index) = (SessionId(0), 1);
-        let (started, results, killed) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let session = SessionId(0);
+        let index = 1;
+        let started = BTreeMap::new();
+        let results = BTreeMap::new();
+        let killed = Vec::new();
         Agent {
             supervisor,
             runner,

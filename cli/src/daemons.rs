@@ -86,7 +86,8 @@ pub(crate) enum TaskLifetime {
 /// Starts a server. Returns once it is listening.
 pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Result<StartedServer, Failure> {
     open_files::raise()?;
-    let (registry, health) = (Registry::new(), Health::new());
+    let registry = Registry::new();
+    let health = Health::new();
     let listen = config.metrics_listen;
     let metrics = match serve_metrics(
         listen,
@@ -126,7 +127,8 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
     let server = Server::start(settings, tasks, &registry, &health)
         .await
         .map_err(|error| startup_error("server", &error))?;
-    let (clients, promotion) = (server.address(), server.promotion());
+    let clients = server.address();
+    let promotion = server.promotion();
     tasks.spawn("server", OnFailure::StopProcess, server.join());
     Ok(StartedServer { clients, metrics, promotion })
 }
@@ -159,7 +161,8 @@ fn bootstrap_mode(config: &config::Server, joined: Option<JoinedServer>) -> Resu
         return Ok(Bootstrap::Join { id, cluster, members });
     }
     let members = config::members(config).map_err(|reason| Failure::new(Exit::InvalidSpec, None, reason))?;
-    let (id, cluster) = (config.id, config.cluster.clone());
+    let id = config.id;
+    let cluster = config.cluster.clone();
     Ok(match config.join.as_ref().filter(|join| JoinToken::parse(join).is_none()) {
         Some(joined) => {
             let cluster: ClusterId = joined.parse().map_err(|error| {
@@ -180,7 +183,8 @@ pub(crate) async fn start_agent(
     lifetime: TaskLifetime,
     tasks: &Tasks,
 ) -> Result<StartedAgent, Failure> {
-    let (registry, health) = (Registry::new(), Health::new());
+    let registry = Registry::new();
+    let health = Health::new();
     // Open the directory first, so that a second agent reports the lock instead of a port conflict.
     let data_dir = DataDir::open(&config.data_dir).map_err(|error| startup_error(AGENT, &error))?;
     let listen = config.metrics_listen;
@@ -267,8 +271,8 @@ fn network_config(
     capacity: &Capacity,
 ) -> Result<network::Config, Failure> {
     let interface = |is_public| if is_public { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
-    let (may_be_public, is_dev) =
-        (keys.is_some() || config.insecure, lifetime == TaskLifetime::StopWithAgent);
+    let may_be_public = keys.is_some() || config.insecure;
+    let is_dev = lifetime == TaskLifetime::StopWithAgent;
     let peer_listen = config.proxy_listen.unwrap_or_else(|| (interface(may_be_public), 0).into());
     if !may_be_public && !peer_listen.ip().is_loopback() {
         return Err(Failure::usage(format!(

@@ -232,7 +232,8 @@ impl Loader {
         if !parsed.has_field("tenant") {
             self.tenant.as_deref().unwrap_or(default_tenant()).clone_into(&mut parsed.job.tenant);
         } else if let Some(tenant) = self.tenant.as_ref().filter(|tenant| **tenant != parsed.job.tenant) {
-            let (name, specified) = (parsed.source.name(), &parsed.job.tenant);
+            let name = parsed.source.name();
+            let specified = &parsed.job.tenant;
             let message = format!("{name} specifies tenant {specified}, but tenant {tenant} was requested");
             return Err(Failure::usage(message)
                 .help("remove --tenant and BERTH_TENANT, or remove `tenant` from the spec"));

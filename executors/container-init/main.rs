@@ -171,8 +171,11 @@ unsafe extern "C" fn start(stack: *mut usize) -> ! {
 }
 
 /// Forwards signals and reaps processes until the task has finished.
-fn supervise(&Supervision { task, stop_signal, stop_target, stopped_marker, exited_marker }: &Supervision) -> ! {
-    let (mut stopping, mut exit_code) = (false, None);
+fn supervise(
+    &Supervision { task, stop_signal, stop_target, stopped_marker, exited_marker }: &Supervision,
+) -> ! {
+    let mut stopping = false;
+    let mut exit_code = None;
     loop {
         let signal = wait_for_signal();
         match signal.number {
@@ -208,10 +211,12 @@ fn supervise(&Supervision { task, stop_signal, stop_target, stopped_marker, exit
 /// # Safety
 /// `path` must be a NUL-terminated string.
 unsafe fn wait_for_gate(path: Text) {
-    let (interval, mut checks) = (GATE_INTERVAL, 0);
+    let interval = GATE_INTERVAL;
+    let mut checks = 0;
     // SAFETY: guaranteed by the caller. The interval outlives the calls.
     unsafe {
-        while *path != 0 && syscall(number::OPENAT, AT_FDCWD as usize, path as usize, O_CLOEXEC, 0) == ENOENT {
+        while *path != 0 && syscall(number::OPENAT, AT_FDCWD as usize, path as usize, O_CLOEXEC, 0) == ENOENT
+        {
             checks += 1;
             if checks == GATE_CHECKS {
                 fail("berth: the agent did not connect the container to its network\n", EXIT_NOT_EXECUTABLE);
@@ -237,14 +242,19 @@ unsafe fn run(arguments: *mut Text, environment: *mut Text) -> ! {
         enter((*arguments).cast_mut());
         load_secret_env(environment);
         let command = arguments.add(1);
-        let (program, program_length) = (*command, length_before(*command, 0));
+        let program = *command;
+        let program_length = length_before(*command, 0);
         let has_slash = length_before(program, b'/') < program_length;
         // The engine always sets `PATH`.
         let mut dirs = if has_slash { c"".as_ptr().cast() } else { variable(environment, "PATH=") };
         loop {
             let dir_length = length_before(dirs, b':');
             if dir_length + 1 + program_length < PATH_MAX && (has_slash || dir_length > 0) {
-                let name = if has_slash { path } else { append(append(path, dirs, dir_length), c"/".as_ptr().cast(), 1) };
+                let name = if has_slash {
+                    path
+                } else {
+                    append(append(path, dirs, dir_length), c"/".as_ptr().cast(), 1)
+                };
                 append(name, program, program_length + 1);
                 let error = syscall(number::EXECVE, path as usize, command as usize, environment as usize, 0);
                 is_missing &= error == ENOENT || error == ENOTDIR;
@@ -353,8 +363,10 @@ unsafe fn find(mut environment: *mut Text, prefix: Text, length: usize) -> *mut 
     // SAFETY: the comparison stops at the entry's terminator.
     unsafe {
         while !(*environment).is_null() {
-            let (entry, mut matched) = (*environment, 0);
-            while matched < length && *entry.add(matched) != 0 && *entry.add(matched) == *prefix.add(matched) {
+            let entry = *environment;
+            let mut matched = 0;
+            while matched < length && *entry.add(matched) != 0 && *entry.add(matched) == *prefix.add(matched)
+            {
                 matched += 1;
             }
             if matched == length {
@@ -421,11 +433,13 @@ fn set_blocked_signals(set: u64) {
 }
 
 fn wait_for_signal() -> Signal {
-    let (set, mut info) = (ALL_SIGNALS, MaybeUninit::<SignalInfo>::uninit());
+    let set = ALL_SIGNALS;
+    let mut info = MaybeUninit::<SignalInfo>::uninit();
     let info = info.as_mut_ptr();
     // SAFETY: the set and `info` outlive the call, which initializes `info` if it returns a signal.
     unsafe {
-        let number = syscall(number::RT_SIGTIMEDWAIT, &raw const set as usize, info as usize, 0, size_of::<u64>());
+        let number =
+            syscall(number::RT_SIGTIMEDWAIT, &raw const set as usize, info as usize, 0, size_of::<u64>());
         Signal { number, is_from_outside: number > 0 && (*info).code == SI_USER && (*info).sender == 0 }
     }
 }
@@ -435,7 +449,8 @@ fn reap() -> (isize, usize) {
     let mut status = 0u32;
     // SAFETY: the status outlives the call.
     let pid = unsafe { syscall(number::WAIT4, EVERY_PROCESS as usize, &raw mut status as usize, WNOHANG, 0) };
-    let (signal, code) = (status as usize & 0x7f, (status as usize >> 8) & 0xff);
+    let signal = status as usize & 0x7f;
+    let code = (status as usize >> 8) & 0xff;
     (pid, if signal == 0 { code } else { 128 + signal })
 }
 

@@ -79,7 +79,8 @@ impl Launch {
     /// attempt fails and the next one gets other ports.
     pub(crate) fn unused_ports(&self) -> Result<BTreeMap<String, u16>, String> {
         // Keep the listeners open until the end, so that the ports differ.
-        let (mut ports, mut listeners) = (BTreeMap::new(), Vec::new());
+        let mut ports = BTreeMap::new();
+        let mut listeners = Vec::new();
         let failed = |error| format!("cannot find a free port: {error}");
         for port in self.service_ports() {
             let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).map_err(failed)?;

@@ -160,7 +160,9 @@ impl DockerExecutor {
         let (health_tx, health) = watch::channel(not_yet);
         let (engine, connection) =
             Engine::new(&host, Arc::clone(&config.firewall), config.policy.host_network.tenants.is_all());
-        let (own_engine, devices, secrets) = (engine.clone(), config.devices.clone(), config.secrets.clone());
+        let own_engine = engine.clone();
+        let devices = config.devices.clone();
+        let secrets = config.secrets.clone();
         let registry = config.registry.clone();
         let shared = Arc::new(Shared {
             config,

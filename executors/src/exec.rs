@@ -193,8 +193,8 @@ impl ExecExecutor {
         let (watcher, handle) = Watcher::new(Arc::clone(&host), sink);
         spawn("exec-watch", move || watcher.run());
         for number in 0..2 * launchers {
-            let (launcher, queue) =
-                (Launcher::new(Arc::clone(&host), handle.clone()), Arc::clone(&launches[number % 2]));
+            let launcher = Launcher::new(Arc::clone(&host), handle.clone());
+            let queue = Arc::clone(&launches[number % 2]);
             spawn(&format!("exec-launch-{number}"), move || launcher.run(&queue));
         }
         if !host.config.policy.identities.is_empty() {

@@ -62,7 +62,8 @@ impl Launch {
     /// Returns the array that the task belongs to, or `None` if its step has only one task or the agent is
     /// unprivileged.
     pub(crate) fn array(&self) -> Option<Array> {
-        let (labels, env) = (&self.params.labels, &self.params.env);
+        let labels = &self.params.labels;
+        let env = &self.params.env;
         let has_others = env.iter().any(|(name, value)| name == "BERTH_TASK_COUNT" && value != "1");
         Some(Array { run: labels.run, user: self.user().filter(|_| has_others)?, task: labels.task.clone() })
     }
@@ -101,7 +102,8 @@ impl Launch {
 
     /// Returns the parameters for enforcing the attempt's disconnect timeout, if it has one.
     pub(crate) fn disconnect_spec(&self) -> Option<DisconnectSpec> {
-        let (timeout, grace_ms) = (self.params.disconnect_timeout?, self.params.disconnect_grace().0);
+        let timeout = self.params.disconnect_timeout?;
+        let grace_ms = self.params.disconnect_grace().0;
         Some(DisconnectSpec { timeout_ms: timeout.0, grace_ms, contact: self.contact.clone() })
     }
 }
@@ -140,7 +142,8 @@ pub struct AttemptResult {
 impl AttemptResult {
     /// Creates the result of an attempt that is not known to have run.
     pub fn not_started(reason: EndReason, fault: FailureSource, finished: Timestamp) -> AttemptResult {
-        let (started, output) = (None, Vec::new());
+        let started = None;
+        let output = Vec::new();
         AttemptResult {
             reason,
             started,

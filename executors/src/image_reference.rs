@@ -217,7 +217,8 @@ mod tests {
 
     #[test]
     fn rejects_ids_url_syntax_and_unusual_addresses() {
-        let (id, long) = ("b9".repeat(32), "z".repeat(250));
+        let id = "b9".repeat(32);
+        let long = "z".repeat(250);
         for (error, texts) in [
             (Error::Id, vec!["sha256:b9", id.as_str()]),
             (

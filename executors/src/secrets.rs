@@ -169,7 +169,8 @@ impl Store {
         }
         if Uid::effective().is_root() {
             fs::create_dir_all(&self.dir)?;
-            let (kind, flags) = (Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV);
+            let kind = Some("tmpfs");
+            let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
             mount(kind, &self.dir, kind, flags, Some(format!("mode=711,size={TMPFS_BYTES}").as_str()))?;
             return Ok(self.dir.clone());
         }

@@ -107,7 +107,8 @@ impl Schema {
         let name = format!("{scope}.{}", message.name());
         message.nested_type.iter().for_each(|nested| self.add(&name, nested));
         let fields = message.field.iter().map(|field| {
-            let (is_repeated, type_name) = (field.label() == Label::Repeated, field.type_name().to_owned());
+            let is_repeated = field.label() == Label::Repeated;
+            let type_name = field.type_name().to_owned();
             (field.number().cast_unsigned(), Field { kind: field.r#type(), is_repeated, type_name })
         });
         self.messages.insert(name, fields.collect());

@@ -79,7 +79,9 @@ pub struct Caller {
 impl Caller {
     /// Creates a caller with no credentials, on a plaintext connection.
     pub fn new(subject: String, scope: Scope, role: Role) -> Caller {
-        let (origin, from, security) = (Origin::Client, String::new(), ConnectionSecurity::Plaintext);
+        let origin = Origin::Client;
+        let from = String::new();
+        let security = ConnectionSecurity::Plaintext;
         Caller {
             subject,
             scope,

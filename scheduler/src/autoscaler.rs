@@ -61,14 +61,16 @@ impl Autoscaler {
     }
 
     async fn decide(&self, term: u64) {
-        let (mut idleness, mut took) = (IdleTracker::default(), Duration::ZERO);
+        let mut idleness = IdleTracker::default();
+        let mut took = Duration::ZERO;
         loop {
             sleep(POLL_INTERVAL.max(took * IDLE_FACTOR)).await;
             let view = self.log.latest();
             if view.state.tables().pools().iter().all(|(_, pool)| pool.spec.scaling.is_none()) {
                 continue;
             }
-            let (now, started) = (self.log.clocks().cluster_time(&view.state), Instant::now());
+            let now = self.log.clocks().cluster_time(&view.state);
+            let started = Instant::now();
             let file = self.providers.clone();
             let decided = spawn_blocking(move || {
                 let known = Provider::valid_names(file.as_deref());
@@ -86,7 +88,8 @@ impl Autoscaler {
     }
 
     async fn call_providers(&self, term: u64) {
-        let (mut calls, mut in_flight) = (Calls::default(), FuturesUnordered::new());
+        let mut calls = Calls::default();
+        let mut in_flight = FuturesUnordered::new();
         let mut tick = interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
@@ -112,7 +115,8 @@ impl Autoscaler {
         });
         let last_error =
             self.log.latest().state.instance(&call.instance).and_then(|instance| instance.error.clone());
-        let (node, action) = (&call.instance, call.kind.as_str());
+        let node = &call.instance;
+        let action = call.kind.as_str();
         match &response {
             Err(error) if last_error.as_ref() == Some(error) => return call,
             Ok(ProviderResponse::Accepted) if call.kind != ProviderCall::Add && last_error.is_none() => {

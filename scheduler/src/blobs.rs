@@ -245,10 +245,12 @@ impl BlobStore {
 
     /// Copies blobs from the peers to this member's disk. One that cannot be read does not stop the others.
     async fn fetch(&self, tenant: TenantHandle, blobs: &[Blob]) -> Result<(), Error> {
-        let (mut failed, mut result) = (BTreeSet::new(), Ok(()));
+        let mut failed = BTreeSet::new();
+        let mut result = Ok(());
         for mut ranges in batches(blobs) {
             ranges.retain(|range| !failed.contains(&range.digest));
-            let (contents, mut parts) = (self.read_each(tenant, &ranges, true).await, Vec::new());
+            let contents = self.read_each(tenant, &ranges, true).await;
+            let mut parts = Vec::new();
             for (BlobRange { digest, offset, .. }, content) in ranges.into_iter().zip(contents) {
                 match content {
                     Ok(data) => parts.push(BlobPart { digest: digest.to_string(), offset, data }),
@@ -271,13 +273,14 @@ impl BlobStore {
         ranges: &[BlobRange],
         verify: bool,
     ) -> Vec<Result<Bytes, Error>> {
-        let (own, failed_peer) =
-            (self.log.node().identity().member, self.failed_peer.load(Ordering::Relaxed));
+        let own = self.log.node().identity().member;
+        let failed_peer = self.failed_peer.load(Ordering::Relaxed);
         let mut members = self.log.members();
         let membership = self.log.membership();
         let is_remote = |member| membership.is_standby(member) != membership.is_standby(own);
         members.sort_by_key(|member| (*member != own, *member == failed_peer, is_remote(*member)));
-        let (mut contents, mut all_responded) = (vec![None::<Bytes>; ranges.len()], true);
+        let mut contents = vec![None::<Bytes>; ranges.len()];
+        let mut all_responded = true;
         for member in members {
             let unread: Vec<usize> = (0..ranges.len()).filter(|index| contents[*index].is_none()).collect();
             if unread.is_empty() {
@@ -313,12 +316,15 @@ impl BlobStore {
         request: BlobRequest,
         items: usize,
     ) -> Result<Vec<bool>, Error> {
-        let (majority, started) = (voters.len() / 2 + 1, Instant::now());
+        let majority = voters.len() / 2 + 1;
+        let started = Instant::now();
         let mut pending = FuturesUnordered::new();
         for voter in voters {
             pending.push(self.ask(*voter, request.clone(), PEER_TIMEOUT));
         }
-        let (mut copies, mut responses, mut refusals) = (vec![0usize; items], 0, Vec::new());
+        let mut copies = vec![0usize; items];
+        let mut responses = 0;
+        let mut refusals = Vec::new();
         let mut deadline = started + PEER_TIMEOUT;
         while let Ok(Some(reply)) = timeout_at(deadline, pending.next()).await {
             match reply {

@@ -162,8 +162,10 @@ impl Calibration {
             return Reading { time: steady, skew: jump.or(is_waiting.then_some(ClockSkew::Unmeasured)) };
         };
         let elapsed = now.boot.since(peers.at);
-        let (earlier, later) = (peers.earlier + elapsed, peers.later + elapsed);
-        let (ahead, behind) = (now.wall.since(later), earlier.since(now.wall));
+        let earlier = peers.earlier + elapsed;
+        let later = peers.later + elapsed;
+        let ahead = now.wall.since(later);
+        let behind = earlier.since(now.wall);
         if ahead > SKEW_MAX {
             Reading { time: later, skew: jump.or(Some(ClockSkew::Ahead { by: ahead })) }
         } else if behind > SKEW_MAX {
@@ -242,7 +244,8 @@ impl Clock {
     fn peers_at(&self, now: Now, state_time: Timestamp) -> Option<PeerMedian> {
         let mut walls: Vec<Timestamp> = self.peers.values().map(|peer| peer.extrapolate(now.boot)).collect();
         walls.sort_unstable();
-        let (earlier, later) = (*walls.get(walls.len().checked_sub(1)? / 2)?, *walls.get(walls.len() / 2)?);
+        let earlier = *walls.get(walls.len().checked_sub(1)? / 2)?;
+        let later = *walls.get(walls.len() / 2)?;
         let confirmed = walls.len() > 1 || state_time.since(now.wall) > SKEW_MAX;
         Some(PeerMedian { at: now.boot, earlier, later, confirmed })
     }

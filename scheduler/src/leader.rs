@@ -474,7 +474,8 @@ impl Leader {
         let servers =
             if self.needs_addresses.remove(&connection) { self.servers.clone() } else { Vec::new() };
         let Some((node, _)) = self.sessions.get(&connection).and_then(Session::served) else { return };
-        let (lease_ms, hold_ms) = (self.config.lease.0, self.maintenance_ms());
+        let lease_ms = self.config.lease.0;
+        let hold_ms = self.maintenance_ms();
         self.tasks.disconnections.on_heartbeat(node, remaining, Millis(hold_ms), self.last_input);
         let rest_ms = self.tasks.leases.grant_idle_delay(&self.view.state, node, self.last_input).0;
         let ack = agent::HeartbeatAck {

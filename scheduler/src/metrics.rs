@@ -62,17 +62,20 @@ impl Collector for ListenerCollector {
 
 impl Collector for RaftCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (raft, e) = (&self.raft, &mut encoder);
+        let raft = &self.raft;
+        let e = &mut encoder;
         let read = |number: &AtomicU64| number.load(Ordering::Relaxed);
         gauge(e, "current_term", "Current Raft term", read(&raft.term))?;
         gauge(e, "commit_index", "Highest log index known to be committed", read(&raft.commit))?;
         gauge(e, "applied_index", "Highest log index applied to the state", read(&raft.applied))?;
         let writes = read(&raft.persist_lag_writes);
         gauge(e, "persist_lag_writes", "Log writes submitted to the disk but not yet durable", writes)?;
-        let (entries, bytes) = (read(&raft.apply_lag_entries), read(&raft.apply_lag_bytes));
+        let entries = read(&raft.apply_lag_entries);
+        let bytes = read(&raft.apply_lag_bytes);
         gauge(e, "apply_lag_entries", "Entries committed but not yet applied", entries)?;
         gauge(e, "apply_lag_bytes", "Bytes committed but not yet applied", bytes)?;
-        let (waiting, rejected) = (read(&raft.proposals_in_flight), read(&raft.proposals_rejected));
+        let waiting = read(&raft.proposals_in_flight);
+        let rejected = read(&raft.proposals_rejected);
         gauge(e, "in_flight_proposals", "Proposals awaiting a response", waiting)?;
         counter(e, "rejected_proposals", "Proposals rejected because of overload", rejected)?;
         counter(e, "leader_changes", "Leader changes observed by this server", read(&raft.leader_changes))?;
@@ -99,7 +102,8 @@ impl Collector for SchedulerCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let e = &mut encoder;
         let view = self.log.latest();
-        let (index, tables) = (view.state.index(), view.state.tables());
+        let index = view.state.index();
+        let tables = view.state.tables();
         let waiting =
             index.queue().iter().map(|key| u64::from(view.state.placeable(view.state.step(key.step)))).sum();
         gauge(e, "active_runs", "Runs that have not finished", count(index.active_runs().len()))?;

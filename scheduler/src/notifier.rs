@@ -209,7 +209,8 @@ impl Notifier {
         if let Some(channel) = own {
             return channel.map_err(DeliveryError::new);
         }
-        let (file, name) = (self.channels.clone(), name.to_owned());
+        let file = self.channels.clone();
+        let name = name.to_owned();
         let read = move || Channels::read(file.as_deref())?.get(&name);
         let found = tokio::task::spawn_blocking(read).await;
         let stopping = |_| DeliveryError::new("the server is shutting down".to_owned());

@@ -487,7 +487,8 @@ impl Log {
         let tenant = state.job(job).tenant;
         let top = state.index().quotas.top(tenant);
         self.rate_limiter.admit_kv(top, tenant, job, call, bytes, std::time::Instant::now()).map_err(|wait| {
-            let (name, wait_ms) = (&state.job(job).name, u64::try_from(wait.as_millis() + 1).unwrap_or(u64::MAX));
+            let name = &state.job(job).name;
+            let wait_ms = u64::try_from(wait.as_millis() + 1).unwrap_or(u64::MAX);
             let message = format!(
                 "service `{name}` or its tenant exceeded the rate limit for sessions and keys; retry in {wait_ms} ms"
             );

@@ -261,7 +261,8 @@ impl Server {
             stop: tasks.token(),
         };
         let backup_alarm = ScheduledBackups::spawn(config.backup, &config.data_dir, source, registry, &tasks);
-        let (rejections, token_use) = (Rejections::new(registry), TokenUse::default());
+        let rejections = Rejections::new(registry);
+        let token_use = TokenUse::default();
         tasks.spawn_until_stop("rejections", OnFailure::StopProcess, rejections.clone().run(log.clone()));
         tasks.spawn_until_stop("token-use", OnFailure::StopProcess, token_use.clone().run(log.clone()));
         let access = AccessLayer::new(authenticator(&log), rejections, token_use.clone());

@@ -58,7 +58,8 @@ impl LagMonitor {
         let lag_seconds = metrics.gauge("standby_lag_seconds", help);
         let help = "Entries that this server has applied and the slowest standby has not";
         let lag_entries = metrics.gauge("standby_lag_entries", help);
-        let (synced, samples) = (watch::Sender::default(), watch::Sender::default());
+        let synced = watch::Sender::default();
+        let samples = watch::Sender::default();
         LagMonitor { log, blobs, synced, samples, lag_seconds, lag_entries }
     }
 
@@ -102,7 +103,8 @@ impl LagMonitor {
     }
 
     async fn poll(&self, member: &Member) -> StandbyView {
-        let (requested, applied) = (clock::now().boot, self.log.latest().applied.index);
+        let requested = clock::now().boot;
+        let applied = self.log.latest().applied.index;
         let report = self.report_of(member.id).await;
         if let Some(report) = report {
             self.samples.send_modify(|samples| {

@@ -86,7 +86,8 @@ pub(crate) fn archive_data_directories(arguments: &[&str]) -> Result<()> {
 }
 
 fn build_packages(binaries: &Path) -> Result<PathBuf> {
-    let (packages, work) = (workspace::fresh_dir("packages")?, workspace::fresh_dir("packing")?);
+    let packages = workspace::fresh_dir("packages")?;
+    let work = workspace::fresh_dir("packing")?;
     let name = format!("berth-{VERSION}-linux-{ARCH}");
     let tree = work.join(&name);
     let debug = format!("berth-{VERSION}-debug-{ARCH}");
@@ -106,7 +107,8 @@ fn test(packages: &Path, variables: &[(&str, OsString)]) -> Result<()> {
     run_command(
         command("bash", &["tests/packages/images", VERSION]).arg(packages).envs(variables.iter().cloned()),
     )?;
-    let (work, pip) = (workspace::fresh_dir("packing")?, Venv::named("dist")?.bin_dir().join("pip"));
+    let work = workspace::fresh_dir("packing")?;
+    let pip = Venv::named("dist")?.bin_dir().join("pip");
     run_command(command("bash", &["tests/packages/machine"]).args([packages, &work, &pip]))?;
     Ok(fs::remove_dir_all(work)?)
 }

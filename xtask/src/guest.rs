@@ -98,7 +98,8 @@ fn build(name: &str) -> Result<(PathBuf, Vec<PathBuf>)> {
     let mut build = cargo(&arguments);
     let output = build.arg(name).stderr(Stdio::inherit()).output().context("cannot start cargo")?;
     ensure!(output.status.success(), "cannot build the test target {name}");
-    let (mut program, mut others) = (None, Vec::new());
+    let mut program = None;
+    let mut others = Vec::new();
     for line in String::from_utf8_lossy(&output.stdout).lines() {
         let Ok(message) = serde_json::from_str::<Value>(line) else { continue };
         let Some(executable) = message["executable"].as_str().map(PathBuf::from) else { continue };

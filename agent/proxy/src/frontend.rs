@@ -63,7 +63,8 @@ pub(crate) fn accept_redirected(proxy: &Arc<Proxy>, stream: TcpStream, from: Soc
     }
     let Err(mut stream) = dispatch(proxy, stream, &task, from, to) else { return };
     let Some(permit) = proxy.limits.admit(&task.tenant, Origin::Task) else { return socket::reset(stream) };
-    let (shared, deadline) = (Arc::clone(proxy), Instant::now() + ROUTE_WAIT_MAX);
+    let shared = Arc::clone(proxy);
+    let deadline = Instant::now() + ROUTE_WAIT_MAX;
     proxy.spawn_connection(async move {
         let _permit = permit;
         loop {
@@ -157,7 +158,8 @@ fn accept_direct(proxy: &Arc<Proxy>, stream: TcpStream, source: Source, target: 
 
 async fn serve_tcp(caller: Caller, stream: TcpStream) {
     let source = caller.source;
-    let (proxy, _active) = (&caller.proxy, caller.traffic.active.hold());
+    let proxy = &caller.proxy;
+    let _active = caller.traffic.active.hold();
     let open = |backend: Arc<Backend>| async move { backend.connect(proxy, source).await };
     match balancer::acquire(&caller, Instant::now() + WAIT_MAX, open).await {
         Some(upstream) => relay(stream, upstream).await,

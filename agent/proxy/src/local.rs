@@ -97,7 +97,8 @@ struct Admission {
 
 impl LocalTasks {
     pub(crate) fn add(&self, task: Task) {
-        let (task, mut index) = (Arc::new(task), self.write());
+        let task = Arc::new(task);
+        let mut index = self.write();
         let owner =
             task.address.and_then(|address| index.by_address.get(&address)).map(|owner| owner.attempt);
         if let Some(owner) = owner.filter(|owner| *owner != task.attempt) {

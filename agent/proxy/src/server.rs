@@ -229,7 +229,8 @@ impl Server {
             timeout(control::TIMEOUT, frame::read(&mut stream, control::MESSAGE_BYTES_MAX)).await??;
         self.listeners.agent_seen = Instant::now();
         let next = if matches!(request, Request::Stop) { Next::Stop } else { Next::Continue };
-        let (routes, tasks) = (self.proxy.routes.load_full(), &self.proxy.tasks);
+        let routes = self.proxy.routes.load_full();
+        let tasks = &self.proxy.tasks;
         let reply = match request {
             Request::Status => frame::encode(&self.status()),
             Request::Counters => {

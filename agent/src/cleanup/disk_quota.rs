@@ -60,7 +60,8 @@ impl DiskQuotas {
         counts_run_dirs: bool,
         registry: &Registry,
     ) -> DiskQuotas {
-        let (reserve, metrics) = (Reserve::new(&data_dir), registry.component("agent"));
+        let reserve = Reserve::new(&data_dir);
+        let metrics = registry.component("agent");
         let mut quotas = DiskQuotas {
             settings,
             inode_reserve: InodeReserve::new(&data_dir),
@@ -132,7 +133,8 @@ impl DiskQuotas {
         self.add_forgotten(&mut tenants, users, per_file, stop);
         let volumes_confirmed = self.confirm_volumes(&mut tenants);
         let is_complete = self.add_run_dirs(&mut tenants, users, per_file, stop) && volumes_confirmed;
-        let (mut actions, missing_bytes) = (quota::enforce(&tenants, quota), self.missing_bytes());
+        let mut actions = quota::enforce(&tenants, quota);
+        let missing_bytes = self.missing_bytes();
         self.was_overcommitted = is_complete && missing_bytes > 0 && actions.is_empty();
         // Penalize tenants that are within their quota only if the disk is full at two consecutive checks.
         // The cause may be temporary, such as an attempt that just started or a volume that is still in the
@@ -352,7 +354,8 @@ impl DiskQuotas {
 
     fn allocate_reserve(&mut self) {
         let Some(space) = Space::of(&self.data_dir) else { return };
-        let (size, reserved) = (self.reserve_size(space), self.reserve.bytes());
+        let size = self.reserve_size(space);
+        let reserved = self.reserve.bytes();
         let has_space = space.free + reserved >= size.saturating_add(2 * space.free_min());
         if has_space
             && (reserved != size || self.reserve.is_released())
@@ -368,7 +371,8 @@ impl DiskQuotas {
 
 /// Returns the request to delete those leftovers in `actions` that the supervisor keeps track of.
 pub(crate) fn evictions(actions: &Actions) -> Input {
-    let (mut attempts, mut uploads) = (Vec::new(), Vec::new());
+    let mut attempts = Vec::new();
+    let mut uploads = Vec::new();
     for leftover in &actions.delete {
         match leftover {
             Leftover::Logs(attempt) => attempts.push(*attempt),
@@ -418,7 +422,8 @@ mod tests {
     #[test]
     fn unused_python_environments_are_evicted_by_age_and_by_quota() {
         let home = tempfile::tempdir().unwrap();
-        let (venvs, hour) = (home.path().join(VENVS), Duration::from_secs(3600));
+        let venvs = home.path().join(VENVS);
+        let hour = Duration::from_secs(3600);
         let create = |name: &str, bytes: usize, hours: u32| {
             fs::create_dir_all(venvs.join(name)).unwrap();
             fs::write(venvs.join(name).join("file"), vec![1; bytes]).unwrap();

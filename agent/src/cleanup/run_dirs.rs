@@ -75,7 +75,9 @@ impl RunDirs {
         loop {
             let mut due = Arc::clone(&self.due).lock_owned().await;
             sleep_until(*due).await;
-            let (path, channel, session) = (self.path.clone(), channel.clone(), session.clone());
+            let path = self.path.clone();
+            let channel = channel.clone();
+            let session = session.clone();
             let work = move || {
                 *due = Instant::now() + SWEEP_INTERVAL;
                 if let Err(error) = sweep(&path, AgentsClient::new(channel), &session) {
@@ -121,7 +123,8 @@ fn sweep(
 /// directory, and this path keeps them from swapping in a symlink to make the agent empty an arbitrary host
 /// directory.
 fn with_trash<T>(dir: &Path, work: impl FnOnce(&Path) -> T) -> io::Result<T> {
-    let (path, flags) = (dir.join(TRASH), OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC);
+    let path = dir.join(TRASH);
+    let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
     let trash = File::from(open(&path, flags, Mode::empty())?);
     let metadata = trash.metadata()?;
@@ -139,7 +142,8 @@ mod tests {
 
     #[test]
     fn rejects_symlinked_trash() {
-        let (target, hostile) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let target = tempfile::tempdir().unwrap();
+        let hostile = tempfile::tempdir().unwrap();
         with_trash(target.path(), |_| ()).unwrap();
         std::os::unix::fs::symlink(target.path().join(TRASH), hostile.path().join(TRASH)).unwrap();
         assert!(with_trash(hostile.path(), |_| ()).is_err());

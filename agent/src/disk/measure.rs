@@ -51,7 +51,8 @@ pub(crate) fn bytes_in(path: &Path, stop: &impl Fn() -> bool) -> u64 {
 ///
 /// Empty files can exhaust inodes, so the result is at least `per_file` bytes per file.
 pub(crate) fn charged_bytes(path: &Path, per_file: u64, stop: &impl Fn() -> bool) -> u64 {
-    let (mut bytes, mut files) = (0, 0u64);
+    let mut bytes = 0;
+    let mut files = 0u64;
     let errors = walk(path, stop, |metadata| (bytes, files) = (bytes + allocated_bytes(metadata), files + 1));
     if errors.too_deep { u64::MAX } else { bytes.max(files.saturating_mul(per_file)) }
 }
@@ -116,7 +117,8 @@ impl WalkErrors {
 
 /// Calls `visit` for every entry of a directory tree, including the root. Does not follow symlinks.
 fn walk(path: &Path, stop: &impl Fn() -> bool, mut visit: impl FnMut(&Metadata)) -> WalkErrors {
-    let (mut errors, mut open) = (WalkErrors::default(), Vec::new());
+    let mut errors = WalkErrors::default();
+    let mut open = Vec::new();
     if errors.record(fs::symlink_metadata(path)).inspect(&mut visit).is_some_and(|top| top.is_dir()) {
         open.extend(errors.record(fs::read_dir(path)));
     }
@@ -146,7 +148,8 @@ mod tests {
             [("d", 100, true), ("d", 300, false), (&"d".repeat(200), 30, false)]
         {
             let home = tempfile::tempdir().unwrap();
-            let (own, outer) = (home.path().join(TASK_DIR), home.path().join("outer"));
+            let own = home.path().join(TASK_DIR);
+            let outer = home.path().join("outer");
             fs::create_dir(&own).unwrap();
             fs::write(own.join("file"), vec![1; 1 << 20]).unwrap();
             std::os::unix::fs::symlink("/usr", own.join("link")).unwrap();
@@ -164,7 +167,8 @@ mod tests {
 
     #[test]
     fn files_that_the_engine_stores_are_charged_to_the_attempt() {
-        let (attempt, engine) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let attempt = tempfile::tempdir().unwrap();
+        let engine = tempfile::tempdir().unwrap();
         fs::write(engine.path().join("data"), vec![1; 2 << 20]).unwrap();
         let usage = |list: String| {
             fs::write(attempt.path().join(berth_executors::docker::ENGINE_DIRS_FILE), list).unwrap();

@@ -257,7 +257,8 @@ fn sum<T>(items: &[(u64, T)]) -> u64 {
 
 /// Returns the largest items that must be removed for the rest to fit in `capacity` bytes.
 fn evict_largest<T: Ord + Clone>(items: &[(u64, T)], capacity: u64) -> impl Iterator<Item = (u64, T)> {
-    let (mut items, mut kept) = (items.to_vec(), 0u64);
+    let mut items = items.to_vec();
+    let mut kept = 0u64;
     items.sort();
     items.into_iter().skip_while(move |(bytes, _)| {
         kept = kept.saturating_add(*bytes);

@@ -206,7 +206,8 @@ impl Root {
             for (name, dir_entry) in names {
                 // Does not follow symlinks.
                 let Ok(metadata) = dir_entry.metadata() else { continue };
-                let (relative, display_path) = (join(&relative, &name), join(&display_path, &name));
+                let relative = join(&relative, &name);
+                let display_path = join(&display_path, &name);
                 let mut entry = entry(display_path.clone(), &metadata);
                 if metadata.is_symlink() {
                     entry.target =

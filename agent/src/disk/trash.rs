@@ -45,7 +45,8 @@ pub fn empty(trash: &Path, stop: impl Fn() -> bool) -> EmptyStats {
     let mut stats = EmptyStats::default();
     let mut next_id = 0;
     loop {
-        let (mut progress, mut stuck) = (0, 0);
+        let mut progress = 0;
+        let mut stuck = 0;
         let mut error = None;
         let Ok(entries) = fs::read_dir(trash) else { return stats };
         for path in entries.flatten().map(|entry| entry.path()) {

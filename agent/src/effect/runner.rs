@@ -97,7 +97,8 @@ impl<D: Disk> EffectRunner<D> {
                         match &rejection {
                             None => self.start(&assignment),
                             Some(cause) => {
-                                let (attempt, cause) = (assignment.attempt, cause.clone());
+                                let attempt = assignment.attempt;
+                                let cause = cause.clone();
                                 results.push(EffectResult::StartFailed { attempt, cause });
                             }
                         }

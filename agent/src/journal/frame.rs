@@ -35,7 +35,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(&str, &[u8]), Error> {
         Ok(_) => return Err(Error::Version(version.to_owned())),
         Err(_) => return Err(Error::Torn),
     }
-    let (boot_id, length, crc) = (part()?, part()?, part()?);
+    let boot_id = part()?;
+    let length = part()?;
+    let crc = part()?;
     let body = &bytes[end + 1..];
     let is_intact =
         length.parse() == Ok(body.len()) && u32::from_str_radix(crc, 16) == Ok(checksum(boot_id, body));

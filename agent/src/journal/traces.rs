@@ -31,9 +31,11 @@ pub fn read(
 }
 
 fn to_recovered_attempt(entry: JournalEntry, now: Timestamp) -> Option<RecoveredAttempt> {
-    let (update, acknowledged) = (last_update(&entry, now), entry.forgotten.is_some());
+    let update = last_update(&entry, now);
+    let acknowledged = entry.forgotten.is_some();
     let Intent::Start(launch) = entry.assignment.intent else { return None };
-    let (attempt, user) = (entry.assignment.attempt, launch.user);
+    let attempt = entry.assignment.attempt;
+    let user = launch.user;
     Some(RecoveredAttempt {
         attempt,
         labels: launch.labels,

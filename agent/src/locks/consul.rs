@@ -74,7 +74,8 @@ fn get(key: String, query: &mut Query) -> Result<Call, Error> {
     // Every read is linearizable, which satisfies both modes.
     query.flag("consistent")?;
     query.flag("stale")?;
-    let (recurse, index) = (query.flag("recurse")?, query.number("index")?.unwrap_or(0));
+    let recurse = query.flag("recurse")?;
+    let index = query.number("index")?.unwrap_or(0);
     let wait_ms = query.0.remove("wait").map(|wait| parse_millis(&wait)).transpose()?;
     let wait_ms = wait_ms.filter(|wait| *wait > 0).unwrap_or(DEFAULT_WAIT_MS).min(WAIT_MAX.0);
     let request = KvReadRequest { attempt: 0, key, recurse, index, wait_ms };
@@ -158,7 +159,8 @@ impl Query {
 fn parse_millis(text: &str) -> Result<u64, Error> {
     let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
     let parse = || {
-        let (mut rest, mut seconds) = (text, 0.0);
+        let mut rest = text;
+        let mut seconds = 0.0;
         loop {
             let (number, tail) = rest.split_at(rest.find(|character| !is_numeric(character))?);
             let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));

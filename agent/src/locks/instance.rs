@@ -140,7 +140,8 @@ impl Instance {
     }
 
     async fn set(&self, guard: FenceGuard, deadline: Option<Deadline>) -> Result<(), Error> {
-        let (was_armed, armed) = (guard.deadline().is_some(), deadline.is_some());
+        let was_armed = guard.deadline().is_some();
+        let armed = deadline.is_some();
         blocking(move || guard.set(deadline)).await?;
         if armed != was_armed {
             tracing::info!(

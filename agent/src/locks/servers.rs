@@ -117,7 +117,8 @@ impl Servers {
     }
 
     async fn reload(&self) -> io::Result<()> {
-        let (dir, keys) = (self.dir.clone(), self.keys.clone());
+        let dir = self.dir.clone();
+        let keys = self.keys.clone();
         let read = move || {
             let keys =
                 keys.map(|keys| Credentials::open(&keys).map_err(io::Error::other)).transpose()?.flatten();

@@ -74,7 +74,8 @@ impl Shipper {
 
     /// Reads the next batch, which may be empty.
     pub(crate) fn next_batch(&mut self, now: BootTime) -> LogParts {
-        let (mut parts, mut bytes) = (Vec::new(), 0);
+        let mut parts = Vec::new();
+        let mut bytes = 0;
         for _ in 0..ATTEMPTS_MAX {
             let Some((attempt, mut track)) =
                 self.queue.pop_front().and_then(|next| self.due.remove_entry(&next))

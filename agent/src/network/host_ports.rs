@@ -46,7 +46,8 @@ mod tests {
     fn a_port_that_is_served_or_reserved_is_rejected() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         // Port 4 is unassigned and privileged.
-        let (free, served) = (4, listener.local_addr().unwrap().port());
+        let free = 4;
+        let served = listener.local_addr().unwrap().port();
         let ports = HostPorts::default();
         assert_eq!(ports.reserve("a", &[free, served]), Err(served));
         assert_eq!(ports.reserve("b", &[free]), Ok(()));

@@ -197,12 +197,11 @@ fn entries(base: &str, names: &Names) -> Vec<String> {
 
 /// Returns a text with `lines`, in which those that are in `old` keep their offsets.
 fn arrange(old: &str, lines: &[String]) -> String {
-    let (wanted, present) = (
-        BTreeSet::from_iter(lines.iter().map(String::as_str)),
-        BTreeSet::from_iter(old.split_inclusive('\n')),
-    );
+    let wanted = BTreeSet::from_iter(lines.iter().map(String::as_str));
+    let present = BTreeSet::from_iter(old.split_inclusive('\n'));
     let mut added = lines.iter().filter(|line| !present.contains(line.as_str())).peekable();
-    let (mut text, mut offset) = (String::new(), 0);
+    let mut text = String::new();
+    let mut offset = 0;
     for line in old.split_inclusive('\n') {
         if wanted.contains(line) {
             while let Some(new) = added.next_if(|new| text.len() + new.len() <= offset) {
@@ -239,7 +238,8 @@ mod tests {
     #[test]
     fn lines_keep_their_offsets_and_gaps_are_reused() {
         let mut text = arrange("", &entries("", &names(&["api", "web"])));
-        let (offset, length) = (text.find("web"), text.len());
+        let offset = text.find("web");
+        let length = text.len();
         for next in [&["web"][..], &["a-longer-name", "web"], &["db", "web"]] {
             let lines = entries("", &names(next));
             text = arrange(&text, &lines);
@@ -301,7 +301,8 @@ mod tests {
     #[test]
     fn a_container_file_is_cut_at_a_line_when_it_is_too_large() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, line) = (dir.path().join("container"), "10.0.0.1\tpadding\n");
+        let path = dir.path().join("container");
+        let line = "10.0.0.1\tpadding\n";
         fs::write(&path, line.repeat(CONTAINER_BYTES_MAX)).unwrap();
         let mut files = HostsFiles::new(dir.path());
         files.update(Some(Arc::default())).unwrap();

@@ -87,7 +87,8 @@ fn desired(part: wire::DesiredState) -> Result<Desired, Error> {
 /// Decodes an assignment. If this release does not support its launch spec, returns a stop assignment
 /// instead, which reports the cause to the leader.
 fn decode_assignment(order: wire::Assignment) -> Result<Assignment, berth_proto::convert::Error> {
-    let (attempt, name) = (AttemptHandle(order.attempt), order.name.clone());
+    let attempt = AttemptHandle(order.attempt);
+    let name = order.name.clone();
     let starts = matches!(order.intent, Some(wire::assignment::Intent::Start(_)));
     match assignment::from_proto(order) {
         Err(error) if starts && error.path == "start" => {

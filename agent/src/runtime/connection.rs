@@ -31,7 +31,7 @@ use crate::network::ServiceNetwork;
 use crate::protocol::{
     ElectionStatus, HighestFence, Intent, LeaderMessage, RefusalCode, Rejection, ToAgent, wire,
 };
-use crate::servers::{ServerChannel, endpoint, is_local};
+use crate::servers::{endpoint, is_local};
 use crate::supervisor::Input;
 use crate::supervisor::handle::AgentHandle;
 use crate::supervisor::session::SessionId;
@@ -65,7 +65,8 @@ impl Connection {
         let (outgoing, queue) = mpsc::channel(QUEUE_CAPACITY);
         let (welcomed, welcome) = oneshot::channel();
         let open = CancellationToken::new();
-        let (session, tasks) = (context.session, context.tasks.clone());
+        let session = context.session;
+        let tasks = context.tasks.clone();
         let token = open.clone();
         let span = tracing::info_span!(parent: None, "agent.session", node = context.node);
         let run = async move {
@@ -134,8 +135,10 @@ async fn run_session(
         }
     };
     context.secrets.iter().for_each(|secrets| secrets.set_channel(server.clone()));
-    let (handle, session) = (context.handle.clone(), context.session);
-    let (tasks, closed) = (context.tasks.clone(), open.clone());
+    let handle = context.handle.clone();
+    let session = context.session;
+    let tasks = context.tasks.clone();
+    let closed = open.clone();
     let (renewed, mut reconnect) = oneshot::channel();
     let serving = async move {
         if let Ok(fence) = welcome.await {
@@ -213,7 +216,8 @@ fn credentials_rejection(status: &Status) -> Rejection {
 fn log_assignments(message: &ToAgent) {
     let ToAgent::Fenced(_, LeaderMessage::Desired(desired)) = message else { return };
     for assignment in &desired.set {
-        let (name, id) = (&assignment.name, assignment.attempt.0);
+        let name = &assignment.name;
+        let id = assignment.attempt.0;
         match &assignment.intent {
             Intent::Start(launch) => {
                 tracing::debug!(run = %launch.labels.run, name, attempt.id = id, "assignment received");

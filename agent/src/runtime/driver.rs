@@ -118,7 +118,8 @@ impl Driver {
             }
             let end = ack_deadline.unwrap_or(started + STOP_TIMEOUT);
             if Instant::now() >= end {
-                let (live, reports) = (supervisor.stats().live, supervisor.stats().reports);
+                let live = supervisor.stats().live;
+                let reports = supervisor.stats().reports;
                 tracing::warn!(live, reports, "shutting down before all attempts were stopped and reported");
                 return;
             }
@@ -231,7 +232,8 @@ impl Driver {
                 if let Some(connection) = self.connection_of(session) {
                     connection.welcomed(fence);
                 }
-                let (node, term) = (&self.deps.config.node, fence.term);
+                let node = &self.deps.config.node;
+                let term = fence.term;
                 tracing::info!(node, term, "session established with the leader");
             }
             Output::Close { session } => {

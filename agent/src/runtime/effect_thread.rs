@@ -44,8 +44,10 @@ impl EffectThread {
     /// # Errors
     /// Returns an error if the journal cannot be written, which is fatal.
     pub(super) fn run(mut self) -> Result<(), journal::Error> {
-        let (mut probe_at, mut sweep_at) = (Instant::now() + PROBE_RETRY_INTERVAL, Instant::now());
-        let (mut health_at, mut offers) = (Instant::now(), self.offers());
+        let mut probe_at = Instant::now() + PROBE_RETRY_INTERVAL;
+        let mut sweep_at = Instant::now();
+        let mut health_at = Instant::now();
+        let mut offers = self.offers();
         let mut network_problem = None;
         loop {
             let pause = probe_at.min(sweep_at).min(health_at).saturating_duration_since(Instant::now());

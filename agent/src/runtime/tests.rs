@@ -233,7 +233,8 @@ fn fake_assignment(attempt: u64, runs_for: u64) -> crate::protocol::Assignment {
 #[tokio::test(flavor = "multi_thread")]
 async fn runs_assignments_and_recovers_them_after_restart() {
     let home = tempfile::tempdir().unwrap();
-    let (world, server) = (World::real_time(), Tasks::new());
+    let world = World::real_time();
+    let server = Tasks::new();
     let (address, mut streams) = leader(&server).await;
     // The first server is unreachable.
     let servers = vec!["127.0.0.1:1".to_owned(), address];
@@ -274,7 +275,8 @@ async fn runs_assignments_and_recovers_them_after_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn disabled_executor_finishes_its_attempts_and_gets_no_new_ones() {
     let home = tempfile::tempdir().unwrap();
-    let (world, server) = (World::real_time(), Tasks::new());
+    let world = World::real_time();
+    let server = Tasks::new();
     let (address, mut streams) = leader(&server).await;
     let config = Config::new("n1", vec![address], home.path());
     let tasks = Tasks::new();
@@ -291,7 +293,8 @@ async fn disabled_executor_finishes_its_attempts_and_gets_no_new_ones() {
         assert_eq!(kind, ExecutorKind::Fake);
         Some(Box::new(FakeExecutor::real_time(later.clone(), sink.clone())) as Box<dyn Executor>)
     });
-    let (executors, registry) = (Vec::new(), Registry::new());
+    let executors = Vec::new();
+    let registry = Registry::new();
     start(config, Deps { executors, disabled, events, registry }, &tasks).unwrap();
     let (mut session, hello) = accept_session(&mut streams).await;
     assert!(hello.facts.unwrap().executors.is_empty());
@@ -308,7 +311,9 @@ async fn disabled_executor_finishes_its_attempts_and_gets_no_new_ones() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stop_tasks_on_exit_reports_results_before_exiting() {
     let home = tempfile::tempdir().unwrap();
-    let (world, server, tasks) = (World::real_time(), Tasks::new(), Tasks::new());
+    let world = World::real_time();
+    let server = Tasks::new();
+    let tasks = Tasks::new();
     let (address, mut streams) = leader(&server).await;
     let config = Config { stop_tasks_on_exit: true, ..Config::new("n1", vec![address], home.path()) };
     agent(config, &world, &tasks);
@@ -343,7 +348,9 @@ async fn truncates_oversized_reasons_from_older_journal() {
         journal.record_result(&format!("a{attempt}"), AttemptHandle(attempt), &end).unwrap();
     }
     drop(journal);
-    let (world, server, tasks) = (World::real_time(), Tasks::new(), Tasks::new());
+    let world = World::real_time();
+    let server = Tasks::new();
+    let tasks = Tasks::new();
     let (address, mut streams) = leader(&server).await;
     agent(Config::new("n1", vec![address], home.path()), &world, &tasks);
     let (mut session, _) = accept_session(&mut streams).await;
@@ -364,7 +371,9 @@ async fn truncates_oversized_reasons_from_older_journal() {
 #[tokio::test(flavor = "multi_thread")]
 async fn serves_logs_within_credit() {
     let home = tempfile::tempdir().unwrap();
-    let (world, server, tasks) = (World::real_time(), Tasks::new(), Tasks::new());
+    let world = World::real_time();
+    let server = Tasks::new();
+    let tasks = Tasks::new();
     let (address, mut streams) = leader(&server).await;
     agent(Config::new("n1", vec![address], home.path()), &world, &tasks);
     let (mut session, _) = accept_session(&mut streams).await;
@@ -424,7 +433,8 @@ impl Executor for BlockingExecutor {
     }
 
     fn start(&mut self, launch: Launch) {
-        let (attempt, at) = (launch.attempt, Timestamp(5));
+        let attempt = launch.attempt;
+        let at = Timestamp(5);
         for _ in 0..3 * QUEUE_CAPACITY {
             self.sink.send(Event::Started { attempt, at, ports: Vec::new() }).unwrap();
         }
@@ -441,14 +451,17 @@ impl Executor for BlockingExecutor {
 #[tokio::test(flavor = "multi_thread")]
 async fn blocked_executor_does_not_delay_heartbeats() {
     let home = tempfile::tempdir().unwrap();
-    let (server, tasks) = (Tasks::new(), Tasks::new());
+    let server = Tasks::new();
+    let tasks = Tasks::new();
     let (address, mut streams) = leader(&server).await;
-    let ((sink, events), (release, resume)) = (executor_events(), sync_channel(1));
+    let (sink, events) = executor_events();
+    let (release, resume) = sync_channel(1);
     let config = Config::new("n1", vec![address], home.path());
     agent_with(config, Box::new(BlockingExecutor { sink, resume }), events, &tasks);
     let (mut session, _) = accept_session(&mut streams).await;
     session.send_desired(true, vec![fake_assignment(1, 10)]).await;
-    let (mut heartbeats, mut started) = (0, false);
+    let mut heartbeats = 0;
+    let mut started = false;
     while heartbeats < 3 || !started {
         match session.next().await {
             proto::from_agent::Message::Heartbeat(heartbeat) => {

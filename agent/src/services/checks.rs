@@ -59,7 +59,8 @@ async fn http(
 
 async fn command(instance: &Instance, command: Vec<String>, limit: Millis) -> Option<Result<(), String>> {
     let spec = ExecSpec { command, environment: Vec::new(), terminal: None };
-    let ((to_process, input), (output, frames)) = (mpsc::channel(1), mpsc::channel(1));
+    let (to_process, input) = mpsc::channel(1);
+    let (output, frames) = mpsc::channel(1);
     to_process.try_send(Frame::EndOfInput).ok()?;
     let channels = ExecChannels { input, output };
     let process = instance.with_files(|inspector, attempt| inspector.exec(attempt, spec, channels)).await?;

@@ -91,8 +91,8 @@ impl Instance {
         &self,
         work: impl FnOnce(&dyn Inspector, AttemptRef<'_>) -> T + Send + 'static,
     ) -> Option<T> {
-        let (inspector, AttemptLocation { name, dir, .. }) =
-            (Arc::clone(&self.inspector), self.location.clone());
+        let inspector = Arc::clone(&self.inspector);
+        let AttemptLocation { name, dir, .. } = self.location.clone();
         spawn_blocking(move || work(&*inspector, AttemptRef { name: &name, dir: &dir })).await.ok()
     }
 

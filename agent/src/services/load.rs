@@ -20,7 +20,9 @@ const METRICS_MAX: usize = 20_000;
 type Totals = BTreeMap<(String, String), u64>;
 
 pub(super) async fn report(monitors: Monitors) {
-    let (mut totals, mut next_report, mut was_empty) = (Totals::new(), Instant::now(), true);
+    let mut totals = Totals::new();
+    let mut next_report = Instant::now();
+    let mut was_empty = true;
     loop {
         sleep(POLL_INTERVAL).await;
         let mut services = monitors.counters().await.unwrap_or_default().services;
@@ -55,8 +57,8 @@ fn traffic(services: Vec<ServiceCounters>, totals: &mut Totals) -> Vec<ServiceTr
     let previous = std::mem::take(totals);
     let traffic = services.into_iter().map(|counters| {
         let ServiceCounters { tenant, name: service, active, waiting, .. } = counters;
-        let (key, total) =
-            ((tenant.clone(), service.clone()), counters.connections_total + counters.requests_total);
+        let key = (tenant.clone(), service.clone());
+        let total = counters.connections_total + counters.requests_total;
         // The totals start over in a new proxy process.
         let started = previous.get(&key).and_then(|before| total.checked_sub(*before)).unwrap_or(total);
         totals.insert(key, total);

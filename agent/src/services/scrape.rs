@@ -54,7 +54,8 @@ async fn read_text(response: Response<Incoming>) -> Result<String, String> {
     if response.status() != StatusCode::OK {
         return Err(format!("it returned {}", response.status()));
     }
-    let (mut body, mut bytes) = (response.into_body(), Vec::new());
+    let mut body = response.into_body();
+    let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
         bytes.extend_from_slice(&frame.map_err(|error| error.to_string())?.into_data().unwrap_or_default());
         if bytes.len() > RESPONSE_BYTES_MAX {

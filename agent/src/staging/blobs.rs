@@ -127,7 +127,8 @@ impl BlobClient {
         within: Duration,
         send: impl Fn(AttemptBlobsClient<ServerChannel>, Q) -> F,
     ) -> Result<R, Error> {
-        let (mut sessions, deadline) = (self.sessions.clone(), Instant::now() + RETRY_PERIOD);
+        let mut sessions = self.sessions.clone();
+        let deadline = Instant::now() + RETRY_PERIOD;
         loop {
             let channel = sessions.borrow_and_update().clone();
             let cause = match channel {

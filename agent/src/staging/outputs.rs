@@ -49,7 +49,8 @@ pub(super) async fn store(
     dir: &Path,
     output: &[u8],
 ) -> Result<Vec<u8>, Error> {
-    let (attempt_dir, output) = (dir.to_owned(), output.to_vec());
+    let attempt_dir = dir.to_owned();
+    let output = output.to_vec();
     let (paths, output) = blocking(move || {
         let output = if is_large(&output) { read(&attempt_dir)? } else { output };
         Ok((file_paths(&output).map_err(Error::Refused)?, output))
@@ -58,7 +59,8 @@ pub(super) async fn store(
     let mut files = BTreeMap::new();
     while files.len() < paths.len() {
         let batch = &paths[files.len()..paths.len().min(files.len() + OPEN_FILES_MAX)];
-        let (dir, wanted) = (dir.to_owned(), batch.to_vec());
+        let dir = dir.to_owned();
+        let wanted = batch.to_vec();
         let contents = blocking(move || open_batch(&dir, &wanted)).await?;
         let stored = blobs.put(attempt, contents).await?;
         files.extend(batch.iter().cloned().zip(stored.iter().map(|blob| blob.digest)));
@@ -91,10 +93,12 @@ fn check_size(bytes: usize) -> Result<(), String> {
 
 /// Opens the first of `paths`, and further ones until they exceed [`BATCH_BYTES`].
 fn open_batch(dir: &Path, paths: &[String]) -> Result<Vec<Content>, Error> {
-    let (mut contents, mut bytes) = (Vec::new(), 0);
+    let mut contents = Vec::new();
+    let mut bytes = 0;
     for path in paths {
         let file = task_files::open(dir, path).map_err(|error| Error::Refused(describe(&error)))?;
-        let (size, limit) = (file.metadata()?.len(), BLOB_BYTES_MAX >> 30);
+        let size = file.metadata()?.len();
+        let limit = BLOB_BYTES_MAX >> 30;
         if size > BLOB_BYTES_MAX {
             return Err(Error::Refused(format!(
                 "`{path}` exceeds {limit} GiB; copy it with a transfer instead"
@@ -177,7 +181,8 @@ fn group_by_key<'a>(
     output: &'a [u8],
     files: &BTreeMap<String, Digest>,
 ) -> Result<BTreeMap<&'a str, List>, String> {
-    let (mut lists, mut bytes) = (BTreeMap::<&str, List>::new(), 0);
+    let mut lists = BTreeMap::<&str, List>::new();
+    let mut bytes = 0;
     for line in OutputLine::parse_all(output)? {
         let file;
         let (key, value) = match line? {
@@ -206,9 +211,11 @@ fn paginate(text: &str, contents: &mut Vec<Vec<u8>>) -> Result<Vec<OutputPage>, 
     if text.split('\n').any(|value| value.len() > VALUE_BYTES_MAX) {
         return Err(format!("a value exceeds {VALUE_BYTES_MAX} bytes; pass it as a file with `KEY<PATH`"));
     }
-    let (mut lines, mut pages) = (text.split_inclusive('\n').peekable(), Vec::new());
+    let mut lines = text.split_inclusive('\n').peekable();
+    let mut pages = Vec::new();
     while lines.peek().is_some() {
-        let (mut content, mut count) = (Vec::new(), 0);
+        let mut content = Vec::new();
+        let mut count = 0;
         while let Some(line) = lines.next_if(|line| content.len() + line.len() <= OutputPage::BYTES_MAX) {
             content.extend_from_slice(line.as_bytes());
             count += 1;

@@ -120,7 +120,8 @@ async fn read_manifest(
     digest: Digest,
     verify: bool,
 ) -> Result<Option<Manifest>, Error> {
-    let (mut encoded, largest) = (Vec::<u8>::new(), Blob { digest, size: MANIFEST_BYTES_MAX });
+    let mut encoded = Vec::<u8>::new();
+    let largest = Blob { digest, size: MANIFEST_BYTES_MAX };
     for range in largest.ranges() {
         let data = client.read_upload(attempt, &[range], verify).await?.pop().unwrap_or_default();
         encoded.extend_from_slice(&data);
@@ -148,7 +149,8 @@ struct Download {
 impl Download {
     /// Discards any earlier try, creates the directories, and links the files that the node already has.
     fn start(mut self) -> io::Result<Download> {
-        let (dir, files) = (self.layout.root.join(&self.name), upload_dir(&self.layout.root, &self.name));
+        let dir = self.layout.root.join(&self.name);
+        let files = upload_dir(&self.layout.root, &self.name);
         if dir.exists() {
             fs::remove_dir_all(&dir)?;
         }
@@ -259,7 +261,8 @@ mod tests {
 
     #[test]
     fn copy_is_stale_when_idle_and_invalid_after_a_reboot() {
-        let (home, name) = (tempfile::tempdir().unwrap(), upload::name("acme", Digest::of(b"")));
+        let home = tempfile::tempdir().unwrap();
+        let name = upload::name("acme", Digest::of(b""));
         let cache = Cache::new(home.path(), "first");
         fs::create_dir_all(upload_dir(&cache.layout.root, &name)).unwrap();
         assert!(!cache.touch(&name), "the download was interrupted");

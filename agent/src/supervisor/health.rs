@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn failing_attempts_cause_self_tests_at_a_bounded_rate_and_nothing_else() {
-        let (mut health, mut tests) = (NodeHealth::default(), 0);
+        let mut health = NodeHealth::default();
+        let mut tests = 0;
         for now in (0..60_000).map(BootTime) {
             health.request_test();
             if health.take_due_test(now) {

@@ -66,7 +66,8 @@ impl Supervisor {
         for assignment in assignments {
             let Intent::Start(launch) = &assignment.intent else { continue };
             if let Some(cause) = self.rejection_reason(launch) {
-                let (reason, launch) = (EndReason::StartFailed(cause.into()), Some(launch.clone()));
+                let reason = EndReason::StartFailed(cause.into());
+                let launch = Some(launch.clone());
                 self.finish_unstarted(assignment.attempt, assignment.name, launch, reason, now);
                 continue;
             }
@@ -155,7 +156,8 @@ impl Supervisor {
     fn stop(&mut self, handle: AttemptHandle, grace: Millis, cause: StopCause, out: &mut Vec<Output>) {
         let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.is_live()) else { return };
         attempt.span(handle).in_scope(|| tracing::debug!(?cause, grace_ms = grace.0, "stopping attempt"));
-        let (name, mut state) = (attempt.name.clone(), attempt.state);
+        let name = attempt.name.clone();
+        let mut state = attempt.state;
         if state.stop.is_none() {
             state.stop = Some(cause);
             out.push(Output::Effect(Effect::RecordState { name, state }));
@@ -190,7 +192,9 @@ impl Supervisor {
         self.reports.withdraw(handle);
         let failed = attempt.has_failed();
         let Some(launch) = attempt.launch.filter(|_| attempt.journaled) else { return };
-        let (kind, name, at) = (launch.program.kind(), attempt.name, now.wall);
+        let kind = launch.program.kind();
+        let name = attempt.name;
+        let at = now.wall;
         let tenant = launch.labels.tenant;
         out.push(Output::Effect(Effect::Forget { kind, attempt: handle, name: name.clone(), at }));
         self.attempts.insert_forgotten(handle, Forgotten { name, tenant, kind, at, failed });
@@ -217,7 +221,8 @@ impl Supervisor {
         let unstarted = self.attempts.get(handle).filter(|a| a.is_live() && a.state.started.is_none());
         let Some(attempt) = unstarted else { return };
         attempt.span(handle).in_scope(|| tracing::debug!("attempt started"));
-        let (name, mut state) = (attempt.name.clone(), attempt.state);
+        let name = attempt.name.clone();
+        let mut state = attempt.state;
         state.started = Some(started);
         out.push(Output::Effect(Effect::RecordState { name, state }));
         let tracked =
@@ -252,7 +257,8 @@ impl Supervisor {
         });
         let abandoned = attempt.abandoned;
         if attempt.journaled {
-            let (name, end) = (attempt.name.clone(), update.clone());
+            let name = attempt.name.clone();
+            let end = update.clone();
             out.push(Output::Effect(Effect::RecordResult { name, attempt: handle, end }));
         }
         if end.fault == FailureSource::Node {

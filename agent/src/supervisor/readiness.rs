@@ -96,7 +96,8 @@ mod tests {
     #[test]
     fn coalesces_changes_and_repeats_every_status() {
         let status = |ready| HealthStatus { ready, ..HealthStatus::default() };
-        let (mut readiness, [first, second]) = (Readiness::default(), [1, 2].map(AttemptHandle));
+        let mut readiness = Readiness::default();
+        let [first, second] = [1, 2].map(AttemptHandle);
         readiness.set(first, status(true));
         assert_eq!(readiness.take_due(BootTime(0)), Some(vec![(first, status(true))]));
         readiness.set(second, status(true));

@@ -91,7 +91,8 @@ fn stop_live(attempt: &Attempt, assignment: &Assignment) -> Option<Action> {
 }
 
 fn first_action(attempts: &Attempts, assignment: Assignment) -> Action {
-    let (attempt, name) = (assignment.attempt, assignment.name.clone());
+    let attempt = assignment.attempt;
+    let name = assignment.name.clone();
     let used = attempts.forgotten(attempt).is_some() || attempts.has_name(&name);
     match &assignment.intent {
         Intent::Start(_) if used => Action::RejectStart { attempt, name },
@@ -143,7 +144,8 @@ pub fn over_disk_limit(attempts: &Attempts, used: &BTreeMap<AttemptHandle, u64>)
         tracked.and_then(Attempt::disk_max).is_some_and(|max| **used > max)
     });
     over.map(|(&attempt, _)| {
-        let (grace, cause) = (stop_grace(attempts, attempt), StopCause::DiskExceeded);
+        let grace = stop_grace(attempts, attempt);
+        let cause = StopCause::DiskExceeded;
         Action::Stop { attempt, grace, cause }
     })
     .collect()

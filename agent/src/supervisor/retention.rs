@@ -129,7 +129,8 @@ mod tests {
     #[test]
     fn tenant_with_the_most_cannot_evict_older_logs_of_another() {
         let mut attempts = four();
-        let (name, tenant) = ("old".into(), "good".into());
+        let name = "old".into();
+        let tenant = "good".into();
         let old = Forgotten { name, tenant, kind: ExecutorKind::Exec, at: Timestamp(1), failed: false };
         attempts.insert_forgotten(AttemptHandle(0), old);
         let sizes = (0..=4).map(|n| (AttemptHandle(n), 30)).collect();

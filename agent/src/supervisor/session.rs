@@ -386,7 +386,8 @@ mod tests {
 
     #[test]
     fn maintenance_window_ending_early_moves_contact_back() {
-        let (now, hour) = (BootTime(10_000), Millis(3_600_000));
+        let now = BootTime(10_000);
+        let hour = Millis(3_600_000);
         let mut session = Session::new(Vec::new(), 1, BootTime(8_000), BootTime(5_000_000));
         assert_eq!(
             session.contact(),

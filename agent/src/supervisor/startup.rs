@@ -39,7 +39,8 @@ impl<D: Disk> Recovery<D> {
     /// Returns an error if the journal cannot be read or written.
     pub fn open(config: Config, disk: D) -> Result<Recovery<D>, journal::Error> {
         let (journal, entry) = Journal::open(disk, config.new_journal_id, &config.boot_id)?;
-        let (attempts, launches) = (Attempts::default(), BTreeMap::new());
+        let attempts = Attempts::default();
+        let launches = BTreeMap::new();
         let mut recovery = Recovery { config, journal, attempts, launches };
         for entry in entry {
             recovery.add_entry(entry);
@@ -53,7 +54,8 @@ impl<D: Disk> Recovery<D> {
         let kind = launch.program.kind();
         if let Some(at) = entry.forgotten {
             let failed = entry.end.as_ref().is_some_and(has_failed);
-            let (name, tenant) = (entry.assignment.name, launch.labels.tenant);
+            let name = entry.assignment.name;
+            let tenant = launch.labels.tenant;
             self.attempts.insert_forgotten(handle, Forgotten { name, tenant, kind, at, failed });
             return;
         }

@@ -206,7 +206,9 @@ impl Harness {
     }
 
     fn fenced(&self, payload: LeaderMessage) -> ToAgent {
-        let (cluster, term, epoch) = (CLUSTER, self.term, NodeEpoch(self.epoch));
+        let cluster = CLUSTER;
+        let term = self.term;
+        let epoch = NodeEpoch(self.epoch);
         ToAgent::Fenced(Fence { cluster, cluster_epoch: 0, term, epoch }, payload)
     }
 

@@ -163,7 +163,8 @@ impl Agent {
     /// Returns the amounts of custom resources in thousandths of a unit, and the paths of the resources that
     /// are devices.
     pub(crate) fn other_resources(&self) -> Result<(NamedResources, BTreeMap<String, Vec<String>>), String> {
-        let (mut amounts, mut devices) = (NamedResources::new(), BTreeMap::new());
+        let mut amounts = NamedResources::new();
+        let mut devices = BTreeMap::new();
         for (name, value) in &self.resources {
             if [CPU, MEMORY].contains(&name.as_str()) || !NameKind::Resource.is_valid(name) {
                 return Err(format!("`{name}` is not a valid name for a custom resource"));

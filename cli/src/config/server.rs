@@ -98,8 +98,8 @@ impl Server {
     pub(crate) fn raft(&self) -> Result<Settings, String> {
         let timeout = self.election_timeout;
         if !ELECTION_TIMEOUTS.contains(&timeout.get()) {
-            let (min, max) =
-                (DurationArg::from(*ELECTION_TIMEOUTS.start()), DurationArg::from(*ELECTION_TIMEOUTS.end()));
+            let min = DurationArg::from(*ELECTION_TIMEOUTS.start());
+            let max = DurationArg::from(*ELECTION_TIMEOUTS.end());
             return Err(format!("{timeout} is out of range; use a value from {min} to {max}"));
         }
         Ok(Settings::default().with_election_timeout(timeout.get()))

@@ -30,7 +30,8 @@ The defaults shown are for root. For other users, the socket is in a per-user di
 
 pub(super) fn page() -> String {
     let defaults = config::load::<Settings>(None, iter::empty(), Vec::new()).unwrap();
-    let (mut text, mut rows) = (INTRODUCTION.to_owned(), 0);
+    let mut text = INTRODUCTION.to_owned();
+    let mut rows = 0;
     for (section, source) in SECTIONS {
         text += &format!("\n## [{section}]\n\n| Key | Default | Description |\n|---|---|---|\n");
         for (key, default, _) in defaults.settings() {

@@ -75,7 +75,8 @@ fn broken_pool(pool: &PoolView) -> Option<Finding> {
 }
 
 fn not_examined(what: &str, gap: &CollectError) -> Finding {
-    let (check, text) = ("not_examined", format!("cannot check {what}"));
+    let check = "not_examined";
+    let text = format!("cannot check {what}");
     match gap {
         CollectError::Denied => Finding::note(
             check,
@@ -112,7 +113,8 @@ fn members(survey: &Survey, findings: &mut Vec<Finding>) {
     }
     let last = survey.members.iter().filter_map(|member| member.match_index).max().unwrap_or(0);
     for member in &survey.members {
-        let (id, lag) = (member.id, last - member.match_index.unwrap_or(last));
+        let id = member.id;
+        let lag = last - member.match_index.unwrap_or(last);
         // A new leader initially reports all members as reachable, but only knows the client addresses of
         // those that have responded.
         let is_unresponsive = member.client_address.is_empty() && !survey.has_responded(id);

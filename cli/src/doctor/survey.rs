@@ -73,7 +73,8 @@ impl Survey {
     /// Collects the cluster's status. Fails only if no server responds or the caller lacks read access to the
     /// cluster.
     pub(crate) async fn collect(client: &Client) -> Result<Survey, Error> {
-        let (config, stale_members) = (client.config(), client.with_stale_reads().members().await?);
+        let config = client.config();
+        let stale_members = client.with_stale_reads().members().await?;
         let client = Client::connect(config.clone().deadline(config.deadline.min(REQUEST_TIMEOUT)))?;
         let mut survey = Survey { has_leader: true, members: stale_members, ..Survey::default() };
         match client.members().await {

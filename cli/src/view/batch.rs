@@ -38,7 +38,8 @@ pub(crate) fn progress(batch: &BatchView) -> String {
 
 pub(crate) fn show(batch: &BatchView) -> String {
     let BatchView { id, kind, tenant, job, range, state, max_parallel, .. } = batch;
-    let (subject, is_planned) = (format!("of {tenant}/{job} {range}"), state == "planned");
+    let subject = format!("of {tenant}/{job} {range}");
+    let is_planned = state == "planned";
     let head = match (is_planned, kind.as_str()) {
         (true, "backfill") if batch.total == 0 => {
             format!("{tenant}/{job}: nothing to backfill in that range")

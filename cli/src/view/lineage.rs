@@ -49,7 +49,8 @@ pub(crate) fn lineage(lineage: &TraceReply, expand: bool) -> String {
                 == (next.depth, &next.tenant, &next.job, &next.state)
     };
     for group in lineage.windows.chunk_by(is_same) {
-        let (first, last) = (&group[0], &group[group.len() - 1]);
+        let first = &group[0];
+        let last = &group[group.len() - 1];
         let role =
             ["upstream", "this", "downstream"][usize::from(first.depth >= 0) + usize::from(first.depth > 0)];
         let (window, run, data_version) = match (group.len(), first.run.as_str()) {

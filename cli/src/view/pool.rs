@@ -80,8 +80,8 @@ fn instances(instances: &[InstanceView], now_ms: u64) -> String {
 /// Describes a pool's instance counts and scaling range, such as `2 up, 1 pending (0 to 10)`.
 fn size(pool: &PoolView, scaling: &Scaling) -> String {
     let count_suffix = |count, word| if count == 0 { String::new() } else { format!(", {count} {word}") };
-    let (pending, terminating) =
-        (count_suffix(pool.pending, "pending"), count_suffix(pool.terminating, "terminating"));
+    let pending = count_suffix(pool.pending, "pending");
+    let terminating = count_suffix(pool.terminating, "terminating");
     format!("{} up{pending}{terminating} ({} to {})", pool.up, scaling.min, scaling.max)
 }
 

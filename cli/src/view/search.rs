@@ -75,7 +75,9 @@ fn source(hit: &Hit) -> String {
 /// A one-line histogram between the first and last timestamps, or `None` if there is only one bucket.
 fn histogram(found: &FindReply) -> Option<String> {
     let [first, .., last] = &found.histogram[..] else { return None };
-    let (from, until, bucket_ms) = (first.from_ms, last.from_ms + found.bucket_ms, found.bucket_ms.max(1));
+    let from = first.from_ms;
+    let until = last.from_ms + found.bucket_ms;
+    let bucket_ms = found.bucket_ms.max(1);
     let step = bucket_ms * (until - from).div_ceil(bucket_ms * WIDTH_MAX);
     let lines_of = |column| {
         found.histogram.iter().filter(|bar| (bar.from_ms - from) / step == column).map(|bar| bar.lines).sum()

@@ -111,7 +111,8 @@ pub(crate) fn update(update: &ServiceUpdateView) -> String {
 
 /// Returns the commands that continue an update that waits for the user.
 pub(crate) fn next_step(service: &ServiceView) -> Option<String> {
-    let (update, name) = (service.update.as_ref()?, format!("{}/{}", service.tenant, service.name));
+    let update = service.update.as_ref()?;
+    let name = format!("{}/{}", service.tenant, service.name);
     let rollback = update
         .stable_version
         .map(|_| format!(", or undo it with `berth service rollback {name}`"))
@@ -187,7 +188,8 @@ pub(crate) struct Progress {
 impl Progress {
     /// Instances that are ready in the first view are left out, unless their replacement is held up.
     pub(crate) fn lines(&mut self, service: &ServiceView) -> Vec<String> {
-        let (mut current, mut lines) = (BTreeMap::new(), Vec::new());
+        let mut current = BTreeMap::new();
+        let mut lines = Vec::new();
         for view in &service.instances {
             let now = (view.state.clone(), view.message.clone());
             if self.previous.as_ref().map_or(view.state != "ready" || !view.message.is_empty(), |previous| {

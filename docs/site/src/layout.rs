@@ -20,7 +20,8 @@ pub(crate) fn document(page: &Page, navigation: &Navigation<'_>) -> String {
 }
 
 fn menu(page: &Page, navigation: &Navigation<'_>) -> String {
-    let (root, current) = (link::root_from(&page.path), navigation.entry_for(page));
+    let root = link::root_from(&page.path);
+    let current = navigation.entry_for(page);
     let mut html = String::new();
     for group in &navigation.groups {
         html += &format!("<b>{}</b>\n", escape(group.heading));

@@ -83,7 +83,8 @@ impl Page {
     fn new_anchor(&self, heading: &str) -> String {
         let mut stem = heading.to_lowercase().replace(' ', "-");
         stem.retain(|c| c.is_alphanumeric() || "-_".contains(c));
-        let (mut anchor, mut number) = (stem.clone(), 0);
+        let mut anchor = stem.clone();
+        let mut number = 0;
         while self.has_anchor(&anchor) {
             number += 1;
             anchor = format!("{stem}-{number}");

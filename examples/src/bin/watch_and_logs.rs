@@ -20,7 +20,8 @@ async fn main() -> Result<()> {
         WatchFilter { tenant: Some(tenant), job: Some(job), with_tasks: true, ..WatchFilter::default() };
 
     let mut watch = client.watch(filter);
-    let (mut followed, mut logs) = (BTreeSet::new(), FuturesUnordered::new());
+    let mut followed = BTreeSet::new();
+    let mut logs = FuturesUnordered::new();
     let mut ended = None;
     while ended.is_none() {
         tokio::select! {

@@ -78,7 +78,8 @@ impl Fence {
 
     /// Starts the watchdog unless it is running. Returns `None` if someone else has the guard.
     pub fn try_lock(&self) -> io::Result<Option<FenceGuard>> {
-        let (dir, init) = (self.dir(), self.init.open()?);
+        let dir = self.dir();
+        let init = self.init.open()?;
         self.check_share()?;
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         let Some(lock) = try_lock(File::open(&dir)?)? else { return Ok(None) };
@@ -195,13 +196,15 @@ impl FenceRecord {
 
     /// Returns when the task has exited or has been killed.
     fn enforce(&self, init: &Pidfd) {
-        let (dir, mut deadline) = (self.fence.dir(), self.deadline);
+        let dir = self.fence.dir();
+        let mut deadline = self.deadline;
         while !init.exits_within(POLL_INTERVAL) {
             // Reading the clock first keeps a pause from comparing an old deadline with a new time.
             let now_ms = clock::boot_ms();
             deadline = FenceRecord::load(&dir).map_or(deadline, |record| record.deadline);
             if deadline.is_some_and(|deadline| deadline.at_ms <= now_ms) {
-                let (marker, (done, is_done)) = (self.fence.attempt_dir.join(FENCED_FILE), sync_channel(1));
+                let marker = self.fence.attempt_dir.join(FENCED_FILE);
+                let (done, is_done) = sync_channel(1);
                 let _ = thread::Builder::new().spawn(move || done.send(File::create(marker).is_ok()));
                 let _ = is_done.recv_timeout(DISK_TIMEOUT);
                 while init.signal(Signal::SIGKILL as i32).is_err() && !init.exits_within(POLL_INTERVAL) {}

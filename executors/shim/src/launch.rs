@@ -427,7 +427,8 @@ fn wait_for_downloads(failure: &OwnedFd, spec: &LaunchSpec, control: &mut Server
 
 /// Waits until the child execs or reports an error. Returns `None` if the exec succeeded.
 fn read_failure(failure: OwnedFd, spec: &LaunchSpec) -> Option<Error> {
-    let (mut bytes, mut failure) = ([0; 8], File::from(failure));
+    let mut bytes = [0; 8];
+    let mut failure = File::from(failure);
     if failure.read_exact(&mut bytes).is_err() {
         return None;
     }

@@ -125,8 +125,9 @@ pub struct Update {
 impl Update {
     /// Creates an update reporting that `done` out of `total` bytes have been processed.
     pub fn bytes(done: u64, total: u64, note: String) -> Update {
-        let (done, total, unit) =
-            (Some(done), Some(total).filter(|total| *total > 0), Some("bytes".to_owned()));
+        let done = Some(done);
+        let total = Some(total).filter(|total| *total > 0);
+        let unit = Some("bytes".to_owned());
         Update { done, total, unit, note: Some(note), ..Update::default() }
     }
 
@@ -270,7 +271,8 @@ pub struct Tracker {
 impl Tracker {
     /// Creates a tracker that starts from the progress saved in `dir`, if any.
     pub fn resume(dir: &Path) -> Tracker {
-        let (current, notified) = (Progress::load(dir).unwrap_or_default(), Notified::load(dir));
+        let current = Progress::load(dir).unwrap_or_default();
+        let notified = Notified::load(dir);
         Tracker { current, notified, notified_saved: notified, ..Tracker::default() }
     }
 
@@ -320,7 +322,8 @@ impl Tracker {
             current.remote_job = Some(truncate_line(&state, KEYWORD_MAX));
         }
         for (name, value) in update.metrics {
-            let (name, value) = (clean(&name, METRIC_NAME_MAX).replace('=', "_"), clean(&value, UNIT_MAX));
+            let name = clean(&name, METRIC_NAME_MAX).replace('=', "_");
+            let value = clean(&value, UNIT_MAX);
             match current.metrics.iter().position(|(key, _)| *key == name) {
                 Some(at) => current.metrics[at].1 = value,
                 None if current.metrics.len() < METRICS_MAX => current.metrics.push((name, value)),

@@ -179,7 +179,8 @@ pub(crate) struct IdMaps {
 
 impl IdMaps {
     pub(crate) fn current() -> IdMaps {
-        let (user, group) = (geteuid(), getegid());
+        let user = geteuid();
+        let group = getegid();
         IdMaps { user: format!("{user} {user} 1"), group: format!("{group} {group} 1") }
     }
 

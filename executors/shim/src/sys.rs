@@ -34,8 +34,8 @@ fn clone_args(namespaces: Namespaces, cgroup: Option<BorrowedFd<'_>>) -> libc::c
     // SAFETY: all zeros is a valid value for this struct of integers.
     let mut args: libc::clone_args = unsafe { std::mem::zeroed() };
     args.exit_signal = u64::from(libc::SIGCHLD.unsigned_abs());
-    let (pid_and_mount, ipc_and_uts) =
-        (libc::CLONE_NEWPID | libc::CLONE_NEWNS, libc::CLONE_NEWIPC | libc::CLONE_NEWUTS);
+    let pid_and_mount = libc::CLONE_NEWPID | libc::CLONE_NEWNS;
+    let ipc_and_uts = libc::CLONE_NEWIPC | libc::CLONE_NEWUTS;
     let flags = match namespaces {
         Namespaces::None => 0,
         Namespaces::PidAndMount => pid_and_mount,
@@ -306,7 +306,8 @@ pub(crate) fn set_capabilities(numbers: &[u8]) -> Result<(), Errno> {
     let header = Header { version: 0x2008_0522, pid: 0 };
     let mut data = [CapData { effective: 0, permitted: 0, inheritable: 0 }; 2];
     for number in numbers.iter().filter(|number| **number < 64) {
-        let (word, bit) = (&mut data[usize::from(number / 32)], 1u32 << (number % 32));
+        let word = &mut data[usize::from(number / 32)];
+        let bit = 1u32 << (number % 32);
         word.effective |= bit;
         word.permitted |= bit;
         word.inheritable |= bit;

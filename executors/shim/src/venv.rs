@@ -66,7 +66,8 @@ impl Lease {
 
     /// Returns the build that must precede the task, or `None` if the environment exists.
     pub(crate) fn pending_build(&self) -> io::Result<Option<Build>> {
-        let (venv, lock) = (self.entry.join(VENV_DIR), self.entry.join(BUILD_LOCK));
+        let venv = self.entry.join(VENV_DIR);
+        let lock = self.entry.join(BUILD_LOCK);
         if venv.exists() {
             return Ok(None);
         }

@@ -44,7 +44,8 @@ impl Mounts {
             let Some((left, right)) = line.split_once(" - ") else { continue };
             let Some(point) = left.split(' ').nth(4) else { continue };
             let mut right = right.split(' ');
-            let (kind, options) = (right.next(), right.nth(1).unwrap_or_default());
+            let kind = right.next();
+            let options = right.nth(1).unwrap_or_default();
             match kind {
                 Some("cgroup2") if mounts.unified.is_none() => mounts.unified = Some(point.into()),
                 Some("cgroup") => {

@@ -42,7 +42,8 @@ impl Cgroups {
         if self.mode != Mode::Hybrid || limits.cpu_max.is_some() {
             return self.create(name, limits);
         }
-        let (key, groups) = ((array, *limits), self.groups(name));
+        let key = (array, *limits);
+        let groups = self.groups(name);
         let spare = {
             let idle = &mut self.spares().idle;
             idle.iter().rposition(|(_, other, _)| *other == key).map(|at| idle.remove(at).2)

@@ -72,7 +72,8 @@ pub(super) struct SinkClosed;
 
 impl Attempt {
     fn container_record(&self, started: Option<Timestamp>) -> ContainerRecord {
-        let (container, boot_id) = (self.container.clone(), self.shared.boot_id.clone());
+        let container = self.container.clone();
+        let boot_id = self.shared.boot_id.clone();
         ContainerRecord { container, boot_id, started, stopped: self.stopped, ports: self.ports.clone() }
     }
 
@@ -82,9 +83,11 @@ impl Attempt {
     pub(super) async fn watch(mut self, started_at: Option<Timestamp>) -> Result<(), SinkClosed> {
         let mut log = OutputLog::resume(&self.launch.dir, self.shared.config.log);
         log.mask(self.shared.config.secrets.get(Kind::Docker, &self.launch.name));
-        let (mut usage, socket) = (Usage::default(), self.socket.take());
+        let mut usage = Usage::default();
+        let socket = self.socket.take();
         let phase = {
-            let (engine, container) = (self.shared.engine.clone(), self.container.clone());
+            let engine = self.shared.engine.clone();
+            let container = self.container.clone();
             select! {
                 phase = self.wait_for_exit(started_at) => phase,
                 () = log.follow(&engine, &container, socket) => None,
@@ -132,7 +135,8 @@ impl Attempt {
         let mut kill_at: Option<Instant> = None;
         // `delivered` is the last stop request that the init has received. `timed` is the last stop request
         // for which a kill deadline was set.
-        let (mut delivered, mut timed) = (None, None);
+        let mut delivered = None;
+        let mut timed = None;
         loop {
             let requested = *self.stop_request.borrow_and_update();
             if let Some(grace) = requested.filter(|_| timed != requested) {

@@ -73,7 +73,8 @@ pub(super) fn listed_name(listed: &ContainerSummary) -> Option<String> {
 /// Checks the text that a launch contributes to the container's configuration. The servers check specs too,
 /// but not rendered templates, and only the node's policy may widen what a task can do on the node.
 pub(super) fn validate(launch: &Launch, command: &[String]) -> Result<(), String> {
-    let (params, options) = (&launch.params, &launch.params.container);
+    let params = &launch.params;
+    let options = &launch.params.container;
     let invalid = |what: &str, problem: &str| Err(format!("cannot create the container: {what} {problem}"));
     let mut dirs =
         options.tmpfs.iter().chain(&options.work_dir).chain(params.volumes.iter().map(|volume| &volume.path));
@@ -117,10 +118,12 @@ pub(super) fn body(
         path.to_str().map(str::to_owned).ok_or_else(|| format!("path {} is not valid UTF-8", path.display()))
     };
     let mount = |source: &Path, target: &Path| {
-        let (source, target) = (Some(utf8(source)?), Some(utf8(target)?));
+        let source = Some(utf8(source)?);
+        let target = Some(utf8(target)?);
         Ok::<_, String>(Mount { source, target, typ: Some(MountType::BIND), ..Default::default() })
     };
-    let (dir, work) = (writable.private_dir(), utf8(&writable.work())?);
+    let dir = writable.private_dir();
+    let work = utf8(&writable.work())?;
     let mut mounts = vec![mount(&dir, &dir)?, mount(&writable.tmp(), Path::new("/tmp"))?];
     if let Some(run) = &writable.run {
         mounts.push(mount(run, run)?);

@@ -195,7 +195,8 @@ impl Connection {
         };
         let handshake = async {
             let client = client.negotiate_version().await?;
-            let (version, info) = (client.version().await?, client.info().await?);
+            let version = client.version().await?;
+            let info = client.info().await?;
             let api = client.client_version();
             let name = version.version.unwrap_or_default();
             let restart_note = match info.live_restore_enabled {
@@ -464,8 +465,8 @@ impl Engine {
     pub(super) async fn read_link(&self, name: &str, path: &str) -> Result<Option<PathBuf>, Error> {
         let options = DownloadFromContainerOptions { path: path.to_owned() };
         let send = async |client: Docker| {
-            let (mut chunks, mut archive) =
-                (client.download_from_container(name, Some(options)), Vec::<u8>::new());
+            let mut chunks = client.download_from_container(name, Some(options));
+            let mut archive = Vec::<u8>::new();
             while archive.len() < LINK_ARCHIVE_BYTES_MAX
                 && let Some(chunk) = chunks.next().await
             {

@@ -113,7 +113,8 @@ impl Images {
         launch: &Launch,
         name: &str,
     ) -> Result<ImageInspect, Error> {
-        let (reference, tenant) = (&name.parse::<Reference>()?, launch.params.labels.tenant.as_str());
+        let reference = &name.parse::<Reference>()?;
+        let tenant = launch.params.labels.tenant.as_str();
         let access = config.policy.image_access(&reference.spellings(), tenant);
         let grant = config.policy.registry_grant(&reference.registry, tenant);
         let name = reference.to_string();
@@ -201,11 +202,14 @@ impl Pull<'_> {
     }
 
     async fn download(&self, engine: &Engine, dir: &Path) -> Result<(), engine::Error> {
-        let (image, tenant) = (self.reference.to_string(), self.tenant);
+        let image = self.reference.to_string();
+        let tenant = self.tenant;
         let login =
             self.credentials.as_ref().map(|credentials| credentials.for_engine(&self.reference.registry));
         tracing::info!(image, tenant, "pulling image");
-        let (started_at, mut last_logged, mut tracker) = (Instant::now(), Instant::now(), Tracker::default());
+        let started_at = Instant::now();
+        let mut last_logged = Instant::now();
+        let mut tracker = Tracker::default();
         for attempt in 1.. {
             let on_progress = |progress: &PullProgress| {
                 tracker.apply(Update::bytes(progress.bytes, progress.total, format!("pulling {image}")));
@@ -288,7 +292,9 @@ async fn credentials(
         let file = grant.and_then(|grant| grant.auth_file.as_deref());
         return Ok(file.map(|file| Credentials::from_file(file, registry)).transpose()?);
     };
-    let (secrets, attempt, wanted) = (config.secrets.clone(), launch.attempt, name.clone());
+    let secrets = config.secrets.clone();
+    let attempt = launch.attempt;
+    let wanted = name.clone();
     let value = spawn_blocking(move || secrets.fetch_one(attempt, &wanted));
     let value = value.await.expect("the blocking task does not panic")?;
     Ok(Some(Credentials::from_secret(name, &value, registry)?))

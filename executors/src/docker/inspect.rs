@@ -35,7 +35,8 @@ impl Inspector for DockerInspector {
         spec: ExecSpec,
         channels: ExecChannels,
     ) -> BoxFuture<'static, ()> {
-        let (engine, record) = (self.0.clone(), ContainerRecord::find(attempt.dir).flatten());
+        let engine = self.0.clone();
+        let record = ContainerRecord::find(attempt.dir).flatten();
         Box::pin(async move {
             let output = channels.output.clone();
             let last = match record {
@@ -50,7 +51,8 @@ impl Inspector for DockerInspector {
     }
 
     fn usage(&self, attempt: AttemptRef<'_>) -> BoxFuture<'static, Option<LiveUsage>> {
-        let (engine, record) = (self.0.clone(), ContainerRecord::find(attempt.dir).flatten());
+        let engine = self.0.clone();
+        let record = ContainerRecord::find(attempt.dir).flatten();
         Box::pin(async move { engine.stats(&record?.container).await.ok().map(|stats| live_usage(&stats)) })
     }
 }
@@ -61,7 +63,8 @@ async fn run_exec(
     spec: ExecSpec,
     mut channels: ExecChannels,
 ) -> Result<i32, Error> {
-    let (client, tty) = (engine.client()?, spec.terminal.is_some());
+    let client = engine.client()?;
+    let tty = spec.terminal.is_some();
     let env = spec.environment.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let entrypoint = engine.inspect(container).await?.config.and_then(|config| config.entrypoint);
     let options = CreateExecOptions {

@@ -140,8 +140,8 @@ impl Monitor {
         runtime.block_on(async {
             self.probed = Some(probed);
             self.probe();
-            let (mut probes, mut sweeps) =
-                (interval(PROBE_INTERVAL), interval(self.shared.config.sweep_interval));
+            let mut probes = interval(PROBE_INTERVAL);
+            let mut sweeps = interval(self.shared.config.sweep_interval);
             probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
             sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
             probes.reset();
@@ -248,8 +248,8 @@ impl Monitor {
             }
             Request::RejectDuplicate { attempt } => {
                 let reason = EndReason::StartFailed("the attempt was already started".into());
-                let (end, shared) =
-                    (exit::not_started(reason, FailureSource::Task), Arc::clone(&self.shared));
+                let end = exit::not_started(reason, FailureSource::Task);
+                let shared = Arc::clone(&self.shared);
                 self.tasks.spawn(async move {
                     let _ = shared.emit(Event::Ended { attempt, end }).await;
                     TaskOutcome::Other
@@ -283,7 +283,8 @@ impl Monitor {
         let (sender, stop_request) = watch::channel(None);
         self.attempts.insert(handle, sender);
         self.containers.insert(launch.name.clone(), container.clone());
-        let (shared, home) = (Arc::clone(&self.shared), self.home);
+        let shared = Arc::clone(&self.shared);
+        let home = self.home;
         let (stopped, ports) = ContainerRecord::find(&launch.dir)
             .flatten()
             .map(|record| (record.stopped, record.ports))
@@ -348,7 +349,8 @@ impl Monitor {
 
     /// Removes a container in the background, and retries later on failure.
     fn remove(&mut self, container: String) {
-        let (shared, removing) = (Arc::clone(&self.shared), Arc::clone(&self.removing));
+        let shared = Arc::clone(&self.shared);
+        let removing = Arc::clone(&self.removing);
         self.tasks.spawn(async move {
             let _permit = removing.acquire().await;
             match shared.engine.remove(&container).await {
@@ -375,7 +377,8 @@ impl Monitor {
     /// Lists all containers in the background, unless a listing is in flight.
     fn list(&mut self) {
         if !std::mem::replace(&mut self.listing, true) {
-            let (shared, home) = (Arc::clone(&self.shared), self.home);
+            let shared = Arc::clone(&self.shared);
+            let home = self.home;
             self.tasks.spawn(async move { TaskOutcome::Listed(list(&shared, home).await) });
         }
     }

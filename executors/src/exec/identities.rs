@@ -138,7 +138,8 @@ impl Identities {
         spec: &mut LaunchSpec,
     ) -> Result<(), String> {
         let failed = |error: io::Error| format!("cannot store a token of the node's identity: {error}");
-        let (mut grants, mut tokens) = (Vec::new(), Vec::new());
+        let mut grants = Vec::new();
+        let mut tokens = Vec::new();
         for (connection, settings) in
             cloud_connections(launch, &values).filter(|(_, settings)| uses_node_identity(settings))
         {

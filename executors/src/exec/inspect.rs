@@ -33,7 +33,8 @@ impl Inspector for ExecInspector {
         spec: ExecSpec,
         channels: ExecChannels,
     ) -> BoxFuture<'static, ()> {
-        let (program, dir) = (self.0.config.shim_program.clone(), attempt.dir.to_owned());
+        let program = self.0.config.shim_program.clone();
+        let dir = attempt.dir.to_owned();
         Box::pin(async move {
             let output = channels.output.clone();
             if let Err(error) = run_exec(program, &dir, spec, channels).await {

@@ -216,7 +216,8 @@ impl PythonTasks {
             }
             PythonEntry::Module(name) => vec!["-m".to_owned(), name.clone()],
             PythonEntry::Code(text) => {
-                let (path, source) = (Python::CODE_FILE.to_owned(), FileSource::Text(text.clone()));
+                let path = Python::CODE_FILE.to_owned();
+                let source = FileSource::Text(text.clone());
                 spec.files.push(FileSpec { path: path.clone(), executable: false, source });
                 vec![path]
             }
@@ -251,7 +252,8 @@ impl PythonTasks {
         variables: Variables,
         root: Option<PathBuf>,
     ) -> Result<VenvSpec, Error> {
-        let (config, uv) = (&self.config, self.uv().ok_or(Error::NoUv)?);
+        let config = &self.config;
+        let uv = self.uv().ok_or(Error::NoUv)?;
         // The node's other sources would take precedence over the index that the task asks for.
         let uses_defaults = !variables.contains_key(INDEX_VARIABLE);
         let settings: Vec<String> =
@@ -275,7 +277,8 @@ impl PythonTasks {
             tenant_user: launch.params.tenant_user,
         };
         let key = sha256(&serde_json::to_string(&plan)?);
-        let (output, error_file) = (launch.dir.join(BUILD_DIR), launch.dir.join(ERROR_FILE));
+        let output = launch.dir.join(BUILD_DIR);
+        let error_file = launch.dir.join(ERROR_FILE);
         let request = serde_json::to_string(&Request {
             plan: &plan,
             uv,

@@ -123,7 +123,8 @@ fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> Option<
         ShimState::NotLaunched => return Some(None),
         ShimState::Unknown => return None,
         ShimState::Running { shim, started } => {
-            let (name, dir) = (launch.name.clone(), dir.clone());
+            let name = launch.name.clone();
+            let dir = dir.clone();
             watcher.send(Request::Adopt { attempt, name, dir, started, shim });
             return Some(Some(Recovered::Running { attempt, started, ports: Vec::new() }));
         }
@@ -143,7 +144,8 @@ fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> Option<
 
 /// Returns the outcome for a finished attempt, which is reported as running while it still has processes.
 fn finished(host: &Host, watcher: &WatcherHandle, launch: &Launch, end: AttemptResult) -> Recovered {
-    let (attempt, name) = (launch.attempt, launch.name.clone());
+    let attempt = launch.attempt;
+    let name = launch.name.clone();
     let groups = host.cgroups().map(|cgroups| cgroups.groups(&name));
     if groups.is_some_and(|groups| groups.is_populated().unwrap_or(true)) {
         let started = end.started.unwrap_or(end.finished);

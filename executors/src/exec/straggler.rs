@@ -70,7 +70,8 @@ impl Straggler {
         let is_populated = *seen.as_ref().unwrap_or(&true);
         if is_populated && !self.stuck && now >= self.since + STUCK_AFTER {
             self.stuck = true;
-            let (name, error) = (&self.name, seen.err().map(tracing::field::display));
+            let name = &self.name;
+            let error = seen.err().map(tracing::field::display);
             let pids = groups.pids().unwrap_or_default();
             tracing::error!(
                 name,

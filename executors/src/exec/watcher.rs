@@ -264,7 +264,8 @@ impl Watcher {
                 ShimStatus::Started(at) => Some(at),
                 ShimStatus::NotStarted => None,
             };
-            let (boot_id, status) = (&self.host.boot_id, watched.failed.as_deref());
+            let boot_id = &self.host.boot_id;
+            let status = watched.failed.as_deref();
             lost::clean_up(&watched.dir, boot_id, status, watched.started.or(late_start), FailureSource::Node)
         });
         Some(Straggler::new(attempt, watched.name, watched.started, end))

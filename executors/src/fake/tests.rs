@@ -100,7 +100,9 @@ fn work_outlives_executor_but_not_reboot() {
     let world = World::simulated(Timestamp(0));
     let (sink, _events) = sync_channel(16);
     let mut executor = FakeExecutor::simulated(world.clone(), sink);
-    let (short, long, gone) = (launch(1, 10), launch(2, 1_000), launch(3, 1_000));
+    let short = launch(1, 10);
+    let long = launch(2, 1_000);
+    let gone = launch(3, 1_000);
     executor.start(short.clone());
     executor.start(long.clone());
     drop(executor);

@@ -157,7 +157,8 @@ impl World {
             }
             Program::Fake { runs_for, exit_code, output } => {
                 let ends = now + *runs_for;
-                let (exit_code, output) = (*exit_code, output.clone());
+                let exit_code = *exit_code;
+                let output = output.clone();
                 let work = Work { started: now, ends, exit_code, output, end: None, watched: true };
                 inner.works.insert(attempt, work);
                 inner.ends.insert((ends, attempt));
@@ -287,7 +288,8 @@ impl Inner {
 
 fn end(reason: EndReason, started: Option<Timestamp>, finished: Timestamp, output: &str) -> AttemptResult {
     // A simulated attempt is killed by a signal only when it is stopped, so a signal implies a stop.
-    let (stopped, output) = (matches!(reason, EndReason::FailedSignal(_)), output.as_bytes().to_vec());
+    let stopped = matches!(reason, EndReason::FailedSignal(_));
+    let output = output.as_bytes().to_vec();
     AttemptResult {
         started,
         output,

@@ -73,7 +73,8 @@ pub fn remove_probe(owner: &str) {
 /// Lets the task in a namespace bind to its virtual IP address, on any port. The host still sees only the task's
 /// own address, because virtual ones repeat across tenants.
 pub(super) fn assign_virtual_ip(namespace: &Path, device: &str, virtual_ip: VirtualIp) -> Result<(), String> {
-    let (own, virtual_ip) = (address_of(namespace).ok_or("invalid namespace name")?, virtual_ip.address());
+    let own = address_of(namespace).ok_or("invalid namespace name")?;
+    let virtual_ip = virtual_ip.address();
     let rules = format!(
         "*nat\n\
          -A PREROUTING -d {own} -j DNAT --to-destination {virtual_ip}\n\

@@ -39,7 +39,8 @@ struct Fixture {
 impl Fixture {
     fn new() -> Fixture {
         let (sink, events) = sync_channel(100);
-        let (dir, test_binary) = (tempfile::tempdir().unwrap(), std::env::current_exe().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let test_binary = std::env::current_exe().unwrap();
         let config = Config {
             secrets: berth_executors::secrets::Secrets::new("/nowhere".into(), None),
             root_dir: dir.path().join("root"),

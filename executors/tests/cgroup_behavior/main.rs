@@ -51,7 +51,8 @@ fn main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
     }
-    let (mut passed, mut failed) = (0, 0);
+    let mut passed = 0;
+    let mut failed = 0;
     for (name, case) in cgroups::CASES.iter().chain(executor::CASES) {
         let started = Instant::now();
         let ok = catch_unwind(case).is_ok();

@@ -54,7 +54,8 @@ fn start(workload: &str) -> bool {
 
 /// Keeps the first core busy with this many threads, for at most two minutes.
 fn spin(threads: u64) {
-    let (allowed, mut first) = (sched_getaffinity(Pid::this()).unwrap(), CpuSet::new());
+    let allowed = sched_getaffinity(Pid::this()).unwrap();
+    let mut first = CpuSet::new();
     first.set((0..CpuSet::count()).find(|core| allowed.is_set(*core).unwrap()).unwrap()).unwrap();
     sched_setaffinity(Pid::this(), &first).unwrap();
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(|| run("burn 120000")))));

@@ -90,7 +90,8 @@ impl Drop for Image<'_> {
 fn working_directory_is_entered_as_the_tasks_user() {
     let Some(fixture) = privileged_fixture() else { return };
     let home = tempfile::tempdir_in("/var/tmp").unwrap();
-    let (share, inner) = (home.path().display(), format!("{}/closed/open", home.path().display()));
+    let share = home.path().display();
+    let inner = format!("{}/closed/open", home.path().display());
     on_host(&fixture, &format!("mkdir -p {inner}; chmod 700 {share}/closed; chmod 777 {share}"));
     let mut agent = with_policy(
         &fixture,
@@ -259,7 +260,8 @@ fn container_reads_policy_host_paths() {
         [scripts.path(), "/bin".as_ref(), fixture.path()].map(|path| path.to_owned().into()).into();
     fs::write(fixture.path().join("journal"), "secret").unwrap();
     let mut agent = with_policy(&fixture, Policy { host_paths, ..fixture.policy() });
-    let (scripts, data) = (scripts.path().display(), fixture.path().display());
+    let scripts = scripts.path().display();
+    let data = fixture.path().display();
     let text = format!("cat {scripts}/word && ! touch {scripts}/new && ! test -e {data}/journal");
     assert_eq!(run(&fixture, &mut agent, &script(&fixture, A, &text)), "hello\n");
 }
@@ -294,7 +296,8 @@ fn dead_engine_is_neither_node_nor_task_failure() {
     let Some(fixture) = privileged_fixture() else { return };
     let socket = fixture.path().join("docker.sock");
     symlink(fixture.host.strip_prefix("unix://").unwrap(), &socket).unwrap();
-    let (host, (sink, events)) = (Some(socket.display().to_string()), sync_channel(16));
+    let host = Some(socket.display().to_string());
+    let (sink, events) = sync_channel(16);
     let mut agent = Agent { executor: connect(Config { host, ..fixture.config() }, sink), events };
     fs::remove_file(&socket).unwrap();
     wait_for("the executor to become unavailable", || {
@@ -341,7 +344,8 @@ fn secret_variable_reaches_the_task_but_not_the_engine() {
 #[test]
 fn containers_cannot_take_all_pids_of_the_host() {
     let Some(fixture) = privileged_fixture() else { return };
-    let (mut agent, mut launch) = (fixture.start(), script(&fixture, A, "exec sleep 300"));
+    let mut agent = fixture.start();
+    let mut launch = script(&fixture, A, "exec sleep 300");
     launch.params.limits.pids = u64::from(u32::MAX);
     agent.executor.start(launch.clone());
     agent.wait_started(&launch);

@@ -48,7 +48,8 @@ pub(crate) fn stdout(fixture: &DockerFixture, launch: &Launch) -> String {
 
 /// Returns all chunks of a stream, up to its end.
 fn chunks(launch: &Launch, stream: Stream) -> Vec<Chunk> {
-    let (mut reader, mut buffer) = (Reader::new(&launch.dir, stream, 0), vec![0; 65_536]);
+    let mut reader = Reader::new(&launch.dir, stream, 0);
+    let mut buffer = vec![0; 65_536];
     let next = || Some(reader.read(&mut buffer).unwrap()).filter(|chunk| *chunk != Chunk::End);
     std::iter::from_fn(next).collect()
 }
@@ -216,8 +217,8 @@ fn force_removed_container_reports_sigkill() {
     let launch = fixture.command(&["sleep", "300"]);
     agent.executor.start(launch.clone());
     agent.wait_started(&launch);
-    let (name, options) =
-        (fixture.container(&launch), RemoveContainerOptions { force: true, ..Default::default() });
+    let name = fixture.container(&launch);
+    let options = RemoveContainerOptions { force: true, ..Default::default() };
     fixture.engine(async |docker| docker.remove_container(&name, Some(options)).await).unwrap();
     assert_eq!(agent.wait_ended(&launch).reason, EndReason::FailedSignal(9));
     // The engine's log was deleted with the container, so the amount of lost output is unknown.
@@ -492,7 +493,8 @@ fn container_is_confined_to_its_writable_paths() {
     assert_eq!(stdout(&fixture, &launch), expected);
     assert!(run.join("a").exists() && launch.dir.join("task/work/task-file").exists());
 
-    let (name, options) = (fixture.container(&launch), None::<InspectContainerOptions>);
+    let name = fixture.container(&launch);
+    let options = None::<InspectContainerOptions>;
     let response = fixture.engine(async |docker| docker.inspect_container(&name, options).await).unwrap();
     let host = response.host_config.unwrap();
     assert_eq!((host.memory, host.memory_swap), (Some(64 << 20), Some(64 << 20)));
@@ -504,7 +506,8 @@ fn container_is_confined_to_its_writable_paths() {
     assert_eq!(host.security_opt.unwrap(), ["no-new-privileges:true"]);
     assert_eq!(host.cap_drop.unwrap(), ["ALL"]);
     assert_eq!(host.restart_policy.unwrap().name, Some(RestartPolicyNameEnum::NO));
-    let (log, sizes) = (host.log_config.unwrap(), LogSizes::default());
+    let log = host.log_config.unwrap();
+    let sizes = LogSizes::default();
     assert_eq!(log.typ.as_deref(), Some("json-file"));
     let bounds = log.config.unwrap();
     assert_eq!(bounds["max-size"], sizes.segment_bytes.to_string());
@@ -546,7 +549,8 @@ fn container_uses_inspected_image_id() {
     agent.run_to_completion(&launch);
     let Program::Docker { image, .. } = &launch.params.program else { panic!("expected a Docker task") };
     let id = fixture.engine(async |docker| docker.inspect_image(image).await).unwrap().id.unwrap();
-    let (name, options) = (fixture.container(&launch), None::<InspectContainerOptions>);
+    let name = fixture.container(&launch);
+    let options = None::<InspectContainerOptions>;
     let response = fixture.engine(async |docker| docker.inspect_container(&name, options).await).unwrap();
     // The container must be created from the image's ID, not from its tag.
     assert_eq!((response.config.unwrap().image.unwrap(), response.image.unwrap()), (id.clone(), id));
@@ -724,8 +728,8 @@ fn exec_and_usage_work_in_container() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let target = AttemptRef { name: &launch.name, dir: &launch.dir };
     let frames = runtime.block_on(async {
-        let ((stdin, input), (output, mut received)) =
-            (tokio::sync::mpsc::channel(4), tokio::sync::mpsc::channel(64));
+        let (stdin, input) = tokio::sync::mpsc::channel(4);
+        let (output, mut received) = tokio::sync::mpsc::channel(64);
         let command = ["sh", "-c", "cat note -; echo oops >&2; exit 7"].map(str::to_owned).into();
         let spec = ExecSpec { command, environment: Vec::new(), terminal: None };
         let session = inspector.exec(target, spec, ExecChannels { input, output });
@@ -754,8 +758,8 @@ fn exec_and_usage_work_in_container() {
     let used = runtime.block_on(inspector.usage(target)).unwrap();
     assert!(used.usage.memory > 0 && used.usage.pids > 0, "{used:?}");
     runtime.block_on(async {
-        let ((_stdin, input), (output, mut received)) =
-            (tokio::sync::mpsc::channel(4), tokio::sync::mpsc::channel(64));
+        let (_stdin, input) = tokio::sync::mpsc::channel(4);
+        let (output, mut received) = tokio::sync::mpsc::channel(64);
         let command = ["sh", "-c", "sleep 1000 | cat; true"].map(str::to_owned).into();
         let spec = ExecSpec { command, environment: Vec::new(), terminal: None };
         let disconnect = async {
@@ -774,7 +778,8 @@ fn exec_and_usage_work_in_container() {
 /// Forwards connections to the engine, but never answers a request to start a container. Sends a message for
 /// each such request.
 fn hang_starts(socket: &Path, engine: PathBuf) -> Receiver<()> {
-    let (listener, (hung, starts)) = (UnixListener::bind(socket).unwrap(), sync_channel(1));
+    let listener = UnixListener::bind(socket).unwrap();
+    let (hung, starts) = sync_channel(1);
     let forward = move |mut client: UnixStream| -> io::Result<u64> {
         let mut head = [0; 1024];
         let length = client.read(&mut head)?;
@@ -784,7 +789,8 @@ fn hang_starts(socket: &Path, engine: PathBuf) -> Receiver<()> {
         }
         let mut server = UnixStream::connect(&engine)?;
         server.write_all(&head[..length])?;
-        let (mut requests, mut to_server) = (client.try_clone()?, server.try_clone()?);
+        let mut requests = client.try_clone()?;
+        let mut to_server = server.try_clone()?;
         thread::spawn(move || io::copy(&mut requests, &mut to_server));
         io::copy(&mut server, &mut client)
     };

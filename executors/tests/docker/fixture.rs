@@ -134,7 +134,8 @@ impl DockerFixture {
 
     pub(crate) fn read_log(&self, launch: &Launch, stream: Stream) -> Vec<u8> {
         let mut reader = Reader::new(&launch.dir, stream, 0);
-        let (mut all, mut buffer) = (Vec::new(), vec![0; 65_536]);
+        let mut all = Vec::new();
+        let mut buffer = vec![0; 65_536];
         loop {
             match reader.read(&mut buffer).unwrap() {
                 Chunk::Data { bytes, .. } => all.extend_from_slice(&buffer[..bytes]),

@@ -23,7 +23,8 @@ struct Registry(std::process::Child);
 impl Registry {
     fn start(dir: &std::path::Path) -> (Registry, String) {
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let (config, users) = (dir.join("registry.yml"), dir.join("registry.users"));
+        let config = dir.join("registry.yml");
+        let users = dir.join("registry.users");
         // The password is `secret`.
         fs::write(&users, "ann:$2b$04$iRYdDR2UshtKI53URvpJSekE4H3c.qq56swR4TQ8AsIRg0PcWV6Hy\n").unwrap();
         let text = format!(
@@ -54,7 +55,8 @@ impl Drop for Registry {
 
 /// Pushes the test image to a registry, and returns its name there.
 fn push(fixture: &DockerFixture, address: &str) -> String {
-    let (repo, name) = (format!("{address}/berth/pulled"), format!("{address}/berth/pulled:1"));
+    let repo = format!("{address}/berth/pulled");
+    let name = format!("{address}/berth/pulled:1");
     fixture.engine(async |docker| {
         let tag = TagImageOptions { repo: Some(repo.clone()), tag: Some("1".to_owned()) };
         docker.tag_image(&fixture.image, Some(tag)).await.unwrap();
@@ -96,7 +98,8 @@ impl SecretSource for Logins {
 fn pulls_image_for_concurrent_attempts_and_later_removes_it() {
     let Some(fixture) = DockerFixture::new() else { return };
     let (_registry, address) = Registry::start(fixture.path());
-    let (name, file) = (push(&fixture, &address), fixture.path().join("logins.json"));
+    let name = push(&fixture, &address);
+    let file = fixture.path().join("logins.json");
     // Base64-encoded credentials: user `ann`, password `secret`.
     fs::write(&file, format!(r#"{{"auths": {{"{address}": {{"auth": "YW5uOnNlY3JldA=="}}}}}}"#)).unwrap();
     let registries = vec![RegistryGrant { auth_file: Some(file), ..grant(&address, &["good"]) }];
@@ -188,7 +191,8 @@ fn local_image_runs_only_by_name_and_for_tenants_that_it_is_offered_to() {
     );
     assert!(agent.rejection(&launch(&fixture, "evil", &fixture.image)).contains("only to other tenants"));
     let id = fixture.engine(async |docker| docker.inspect_image(&fixture.image).await).unwrap().id.unwrap();
-    let (hex, by_digest) = (&id["sha256:".len()..], format!("any@{id}"));
+    let hex = &id["sha256:".len()..];
+    let by_digest = format!("any@{id}");
     for image in [id.as_str(), &id[..9], hex, &hex[..2], &hex[..12], &by_digest] {
         let cause = agent.rejection(&launch(&fixture, "good", image));
         assert!(
@@ -205,7 +209,8 @@ fn local_image_runs_only_by_name_and_for_tenants_that_it_is_offered_to() {
 fn engine_does_not_connect_to_loopback_for_a_tenant() {
     let Some(fixture) = DockerFixture::new() else { return };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (port, mut agent) = (listener.local_addr().unwrap().port(), fixture.start());
+    let port = listener.local_addr().unwrap().port();
+    let mut agent = fixture.start();
     for host in ["127.0.0.1", "localhost", "LOCALHOST", "0.0.0.0", "127.1", "2130706433"] {
         let cause = agent.rejection(&launch(&fixture, "evil", &format!("{host}:{port}/internal/path:tag")));
         assert!(

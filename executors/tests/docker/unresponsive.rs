@@ -91,7 +91,8 @@ fn started(dirs: &AttemptDirs, engine: &HungEngine) -> Vec<Launch> {
 #[test]
 fn hung_engine_does_not_delay_startup() {
     let home = tempfile::tempdir().unwrap();
-    let (dirs, engine) = (AttemptDirs::new(home.path().to_owned()), HungEngine::new(home.path()));
+    let dirs = AttemptDirs::new(home.path().to_owned());
+    let engine = HungEngine::new(home.path());
     let started = started(&dirs, &engine);
     let mut known = started.clone();
     known.push(launch(&dirs));
@@ -124,7 +125,8 @@ fn hung_engine_does_not_delay_startup() {
 #[test]
 fn start_fails_promptly_while_engine_is_unreachable() {
     let home = tempfile::tempdir().unwrap();
-    let (dirs, engine) = (AttemptDirs::new(home.path().to_owned()), HungEngine::new(home.path()));
+    let dirs = AttemptDirs::new(home.path().to_owned());
+    let engine = HungEngine::new(home.path());
     let (mut executor, events) = executor(&engine);
     executor.start(launch(&dirs));
     match events.recv_timeout(STARTUP_TIMEOUT).unwrap() {

@@ -66,7 +66,8 @@ impl Array {
     /// Runs the `first` script, then starts the `second` in the same shim.
     fn start_after(&mut self, first: &str, second: &str) -> (AttemptResult, Launch, Process) {
         for _ in 0..MAX_ATTEMPTS {
-            let (first, second) = (self.task(first), self.task(second));
+            let first = self.task(first);
+            let second = self.task(second);
             let shim = self.start(&first);
             let end = self.agent.wait_ended(&first);
             if self.start(&second) == shim {
@@ -107,7 +108,8 @@ fn task_sees_no_ipc_objects_of_previous_task() {
         return;
     };
     // Each command below creates an IPC object exclusively, so it fails if the object already exists.
-    let (new, open_queue) = (0o3600, if cfg!(target_arch = "x86_64") { 240 } else { 180 });
+    let new = 0o3600;
+    let open_queue = if cfg!(target_arch = "x86_64") { 240 } else { 180 };
     for create in [
         format!("defined shmget(7, 4096, {new})"),
         format!("defined semget(7, 1, {new})"),
@@ -241,7 +243,8 @@ fn restart_removes_pooled_cgroups_of_killed_agent() {
 #[test]
 fn death_of_idle_shim_loses_no_task() {
     let Some(mut array) = Array::new() else { return };
-    let (first, second) = (array.task("true"), array.task("true"));
+    let first = array.task("true");
+    let second = array.task("true");
     let shim = array.start(&first);
     array.agent.wait_ended(&first);
     let _ = shim.open().map(|shim| shim.signal(9));

@@ -78,7 +78,8 @@ fn agent_data_is_hidden_from_array_tasks_in_any_location() {
     for parent in ["/opt", "/var/tmp", "/run"].into_iter().filter(|_| require_root()) {
         let fixture = ExecFixture::new_in(parent, Best);
         fs::write(fixture.path().join("journal"), "secret").unwrap();
-        let (mut agent, data) = (fixture.start(), fixture.path().display());
+        let mut agent = fixture.start();
+        let data = fixture.path().display();
         for _ in 0..2 {
             let seen = run(
                 &fixture,
@@ -96,7 +97,8 @@ fn clone_parent_sibling_does_not_keep_shim_alive() {
     crate::fixture::IN_ARRAY.set(true);
     // Dropping the fixture fails the test if a shim remains.
     let Some((fixture, mut agent)) = privileged_fixture() else { return };
-    let (call, flags) = (nix::libc::SYS_clone, nix::libc::CLONE_PARENT | nix::libc::SIGCHLD);
+    let call = nix::libc::SYS_clone;
+    let flags = nix::libc::CLONE_PARENT | nix::libc::SIGCHLD;
     let program = format!(
         "import ctypes, time; ctypes.CDLL(None).syscall({call}, {flags}, 0, 0, 0, 0) or time.sleep(300)"
     );
@@ -206,7 +208,8 @@ fn task_cannot_fill_the_tmpfs_for_secrets() {
         launch.params.files = vec![LaunchFile { path: "pw".into(), executable: false, source }];
         launch
     };
-    let (huge, writer) = (with_secret(5_000), with_secret(1));
+    let huge = with_secret(5_000);
+    let writer = with_secret(1);
     agent.executor.start(huge.clone());
     assert!(agent.wait_ended(&huge).reason.text().contains("used up its share"));
     let end = agent.run_to_completion(&writer);
@@ -374,7 +377,8 @@ fn host_directory_files_belong_to_tenant_across_runs() {
     if !require_root() {
         return;
     }
-    let (file, other) = (dir.path().join("file"), dir.path().join("other"));
+    let file = dir.path().join("file");
+    let other = dir.path().join("other");
     fs::write(&other, "of a person").unwrap();
     let mut run_as_tenant = |user: u32, tenant: u32, text: &str| {
         let mut launch = script(&fixture, user, text);
@@ -382,7 +386,8 @@ fn host_directory_files_belong_to_tenant_across_runs() {
         let end = agent.run_to_completion(&launch);
         (end.reason, String::from_utf8(fixture.read_log(&launch, Stream::Stdout)).unwrap())
     };
-    let (file, other) = (file.display(), other.display());
+    let file = file.display();
+    let other = other.display();
     let first = run_as_tenant(A, 2_113_929_217, &format!("echo one > {file}; stat -c %u {file}"));
     assert_eq!(first, (EndReason::Succeeded, format!("{A}\n")));
     let text = format!("echo two >> {file} && cat {file}; stat -c %u {other}; ! echo mine 2>&- > {other}");
@@ -397,7 +402,8 @@ fn task_sees_only_the_host_paths_of_its_tenant() {
     let Some((mut fixture, agent)) = privileged_fixture() else { return };
     drop(agent);
     let dir = tempfile::tempdir().unwrap();
-    let (data, lake) = (dir.path().join("data"), dir.path().join("lake"));
+    let data = dir.path().join("data");
+    let lake = dir.path().join("lake");
     [&data, &lake].into_iter().for_each(|dir| fs::create_dir(dir).unwrap());
     fixture.policy.writable_paths = vec![data.join("${tenant}").into()];
     fixture.policy.host_paths = vec![Grant { value: lake, tenants: Tenants::named(&["good"]) }];

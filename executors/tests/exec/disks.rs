@@ -79,7 +79,8 @@ fn exit_record_is_retried_until_space_is_free() {
 fn reported_result_survives_power_loss() {
     let formats = ["mkfs.ext4 -q", "mkfs.ext4 -q -O ^has_journal", "mkfs.xfs -q", "mkfs.btrfs -q"];
     for format in formats {
-        let (fixture, home) = (ExecFixture::new(Best), tempfile::tempdir().unwrap());
+        let fixture = ExecFixture::new(Best);
+        let home = tempfile::tempdir().unwrap();
         let launch = fixture.script("echo a=b > $BERTH_OUTPUT; exit 7");
         let run = |script: &str| {
             let mut shell = Command::new("sh");
@@ -105,8 +106,8 @@ fn reported_result_survives_power_loss() {
         // The copy contains only what the file system has flushed to its device.
         let after = run(&format!("cp disk copy; umount --lazy $DIR; mount -o {options} copy $DIR"));
         assert!(after.status.success(), "{format}: {after:?}");
-        let (record, output) =
-            (ExitRecord::read(&launch.dir.join(EXIT_FILE)), fs::read(launch.dir.join(OUTPUT_FILE)));
+        let record = ExitRecord::read(&launch.dir.join(EXIT_FILE));
+        let output = fs::read(launch.dir.join(OUTPUT_FILE));
         unmount(&launch.dir);
         assert_eq!(record.unwrap().map(|record| record.outcome), Some(Outcome::Exited(7)), "{format}");
         assert_eq!(output.unwrap(), b"a=b\n", "{format}");

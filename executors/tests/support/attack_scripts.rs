@@ -43,7 +43,8 @@ pub(crate) const VICTIM: &str =
 
 /// Returns a script that searches for the victim task's secret and tries to kill that task.
 pub(crate) fn attacker(victim: &Launch) -> String {
-    let (dir, parent) = (victim.dir.display(), victim.dir.parent().unwrap().display());
+    let dir = victim.dir.display();
+    let parent = victim.dir.parent().unwrap().display();
     format!(
         "(ls {dir} {parent} /dev/shm; cat {dir}/task/work/file {dir}/task/tmp/file /tmp/file {dir}/log/stdout.0; \
          for name in /proc/[0-9]*; do cat $name/environ $name/cwd/file; grep -qx sleep $name/comm && kill -9 ${{name##*/}}; done; true) 2>/dev/null"

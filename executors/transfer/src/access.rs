@@ -130,7 +130,8 @@ impl Access {
 
     /// Signs with Shared Key Lite for the Table service.
     fn sign_table_request(&self, request: &mut Request<&[u8]>, key: &hmac::Key) -> Result<(), Error> {
-        let (now, account) = (http_date(), &self.account);
+        let now = http_date();
+        let account = &self.account;
         let text = format!("{now}\n/{account}{}", request.uri().path());
         let signature = BASE64.encode(hmac::sign(key, text.as_bytes()));
         set_header(request, "x-ms-date", &now)?;

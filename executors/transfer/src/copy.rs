@@ -191,7 +191,8 @@ impl<'a> Transfer<'a> {
     /// Returns an error that names the entries that could not be copied, or that keep changing.
     pub fn run(&self) -> Result<Summary, Error> {
         let mut summary = Summary::default();
-        let (mut passes, mut is_first) = (0, true);
+        let mut passes = 0;
+        let mut is_first = true;
         loop {
             let (mut found, tally) = self.run_pass(std::mem::take(&mut is_first), None)?;
             summary.copied += tally.copied;
@@ -304,6 +305,7 @@ fn unsettled_error(paths: &Rejections, is_write_only: bool) -> Error {
         "keep changing, or the destination stores them under other names; exclude them by name or with \
             `older_than`, or back them up with `generations`"
     };
-    let (count, paths) = (paths.count(), paths.examples());
+    let count = paths.count();
+    let paths = paths.examples();
     Error::new(Kind::Conflict, format!("cannot copy {count} of the files, because they {cause}:\n  {paths}"))
 }

@@ -166,7 +166,8 @@ impl Service {
         mut attempt: impl FnMut(&mut Option<Duration>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         loop {
-            let (permit, mut retry_after) = (self.limiter.acquire()?, None);
+            let permit = self.limiter.acquire()?;
+            let mut retry_after = None;
             let result = attempt(&mut retry_after);
             drop(permit);
             match result {

@@ -226,7 +226,8 @@ fn describe_plan(plan: &Plan) -> Result<String, Error> {
     let message = format!("{copied}, and {surplus} would be deleted at the destination");
     Ok(match rate {
         Some(rate) => {
-            let (seconds, rate) = (bytes / rate + 1, rate >> 20);
+            let seconds = bytes / rate + 1;
+            let rate = rate >> 20;
             format!(
                 "{message}\nthe source can be read at {rate} MiB/s, so the transfer would take at least \
             {seconds} s"
@@ -239,7 +240,8 @@ fn describe_plan(plan: &Plan) -> Result<String, Error> {
 /// Prints one JSON line per file, and returns the number of files.
 fn list(files: Entries<'_>) -> Result<u64, Error> {
     let failed = |error| Error::from_disk("write the listing", &error);
-    let (mut out, mut count) = (BufWriter::new(io::stdout().lock()), 0);
+    let mut out = BufWriter::new(io::stdout().lock());
+    let mut count = 0;
     for file in files {
         let Entry { path, size, modified, .. } = file?;
         let modified_ms = modified.map(jiff::Timestamp::as_millisecond);

@@ -90,7 +90,9 @@ impl TransferSpec {
     }
 
     fn parse(text: &str, dir: &Path) -> Result<TransferSpec, Error> {
-        let (mut from, mut to, mut options) = (None, None, Options::default());
+        let mut from = None;
+        let mut to = None;
+        let mut options = Options::default();
         for line in SpecLine::all(text) {
             match line.name {
                 "from" => from = Some(line.value),
@@ -99,7 +101,8 @@ impl TransferSpec {
             }
         }
         let missing = |name| Error::invalid(format!("the transfer spec has no `{name}`"));
-        let (from, to) = (from.ok_or_else(|| missing("from"))?, to.ok_or_else(|| missing("to"))?);
+        let from = from.ok_or_else(|| missing("from"))?;
+        let to = to.ok_or_else(|| missing("to"))?;
         Ok(TransferSpec {
             from,
             to,

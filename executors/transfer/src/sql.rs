@@ -260,7 +260,8 @@ impl Script {
     }
 
     fn execute(&self, session: &mut dyn Session, log: fn(&str)) -> Result<Finished, Error> {
-        let (count, mut last) = (self.statements.len(), Executed::default());
+        let count = self.statements.len();
+        let mut last = Executed::default();
         let mut summary = String::new();
         for (number, statement) in (1..).zip(&self.statements) {
             progress::note(&format!("running statement {number} of {count}"));

@@ -113,7 +113,8 @@ impl Wait {
                 _ => None,
             };
             if let Some(kind) = subject {
-                let (newer_than, stable_for) = (None, None);
+                let newer_than = None;
+                let stable_for = None;
                 wait.conditions.push(Condition {
                     kind,
                     min_count: 1,

@@ -66,7 +66,8 @@ const SEARCH_YEARS: i16 = 400;
 impl<D: Days> CivilPattern for DaysAndTimes<D> {
     fn next(&self, from: DateTime) -> Option<DateTime> {
         let last_year = from.year().saturating_add(SEARCH_YEARS);
-        let (mut date, mut time) = (from.date(), self.times.next(from.time()));
+        let mut date = from.date();
+        let mut time = self.times.next(from.time());
         while date.year() <= last_year {
             let next_date = if !self.days.has_month(date.first_of_month()) {
                 date.last_of_month().tomorrow()

@@ -76,7 +76,8 @@ pub fn warnings(when: &Recurrence) -> Vec<ScheduleDiagnostic> {
 /// combines the two fields with OR, but some cron implementations use AND.
 fn warn_ambiguous_days(text: &str) -> Option<ScheduleDiagnostic> {
     let fields = fields::split(text).ok()?;
-    let (day, weekday) = (&fields[DAY], &fields[WEEKDAY]);
+    let day = &fields[DAY];
+    let weekday = &fields[WEEKDAY];
     // A leading `+` on the weekday explicitly selects AND.
     let is_unambiguous = |field: &str| matches!(field, "*" | "?") || field.starts_with('+');
     if is_unambiguous(day) || is_unambiguous(weekday) || !(day.starts_with("*/") || weekday.starts_with("*/"))

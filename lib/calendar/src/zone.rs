@@ -45,7 +45,8 @@ pub fn format_date(name: &str, logical_date: Timestamp, expression: &DateExpress
 /// See [`find`].
 pub fn offsets(name: &str) -> Result<Vec<Offset>, ScheduleDiagnostic> {
     const UNTIL_MS: u64 = 4_102_444_800_000;
-    let (zone, first) = (find(name)?, jiff::Timestamp::UNIX_EPOCH);
+    let zone = find(name)?;
+    let first = jiff::Timestamp::UNIX_EPOCH;
     let later = zone.following(first).map(|change| {
         (Timestamp(change.timestamp().as_millisecond().unsigned_abs()), change.offset().seconds())
     });

@@ -64,7 +64,8 @@ fn business_days_match_numpy_from_any_starting_point() {
             continue;
         }
         for pair in list(expected).windows(2) {
-            let (previous, next) = (time(&pair[0]), time(&pair[1]));
+            let previous = time(&pair[0]);
+            let next = time(&pair[1]);
             for after in (previous.0..next.0).step_by(5 * 3_600_000).chain([next.0 - 1]).map(Timestamp) {
                 let found = schedule.next_after(after).unwrap().at;
                 assert_eq!(found.rfc3339(), next.rfc3339(), "{rule} in {zone} after {}", after.rfc3339());

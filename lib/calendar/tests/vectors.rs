@@ -29,7 +29,8 @@ fn check(vector: &Value) -> Result<(), String> {
     let when = Recurrence { timezone: text("tz"), dst, ..Recurrence::new(pattern) };
     let expected: Vec<String> =
         vector["expect"].as_array().unwrap().iter().map(|at| at.as_str().unwrap().to_owned()).collect();
-    let (rejected, complete) = (vector["reject"] == true, vector["complete"] == true);
+    let rejected = vector["reject"] == true;
+    let complete = vector["complete"] == true;
     let found = CompiledSchedule::new(&when, OWNER).map(|plan| {
         let after: jiff::Timestamp = text("after").parse().unwrap();
         let mut after = Timestamp(after.as_millisecond().try_into().unwrap());

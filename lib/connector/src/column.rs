@@ -93,7 +93,8 @@ impl FromStr for Type {
             "timestamp" => digits.map(|digits| Timestamp { digits }),
             "timestamptz" => digits.map(|digits| TimestampTz { digits }),
             "decimal" => arguments.and_then(|both| both.split_once(',')).and_then(|(precision, scale)| {
-                let (precision, scale) = (precision.parse().ok()?, scale.parse().ok()?);
+                let precision = precision.parse().ok()?;
+                let scale = scale.parse().ok()?;
                 (precision > 0 && scale <= precision).then_some(Decimal { precision, scale })
             }),
             _ => plain.into_iter().find(|kind| kind.to_string() == compact),

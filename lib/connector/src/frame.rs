@@ -85,8 +85,8 @@ mod tests {
 
     #[test]
     fn truncated_frame_is_never_taken_for_the_end_of_the_stream() {
-        let (frame, mut bytes) =
-            (Frame::<Reply>::Rows(vec![vec![None, Some(String::new())]].into()), Vec::new());
+        let frame = Frame::<Reply>::Rows(vec![vec![None, Some(String::new())]].into());
+        let mut bytes = Vec::new();
         frame.write(&mut bytes).unwrap();
         assert_eq!(bytes, b"R\0\0\0\x0b[[null,\"\"]]");
         assert_eq!(Frame::read(&mut &bytes[..]).unwrap(), Some(frame));

@@ -171,7 +171,8 @@ impl Tasks {
         let tracked = self.tracker.token();
         let process = Arc::clone(&self.process);
         let run = move || {
-            let (_tracked, _guard) = (tracked, guard);
+            let _tracked = tracked;
+            let _guard = guard;
             let result = catch_unwind(AssertUnwindSafe(work));
             process.handle_exit(name, OnFailure::StopProcess, result);
         };

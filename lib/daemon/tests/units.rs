@@ -9,7 +9,8 @@ use std::fs;
 fn unit(name: &str) -> BTreeMap<String, Vec<String>> {
     let path = format!("{}/../../xtask/dist/systemd/{name}.service", env!("CARGO_MANIFEST_DIR"));
     let text = fs::read_to_string(path).unwrap();
-    let (mut keys, mut section) = (BTreeMap::<String, Vec<String>>::new(), String::new());
+    let mut keys = BTreeMap::<String, Vec<String>>::new();
+    let mut section = String::new();
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
             section = name.to_owned();

@@ -109,7 +109,8 @@ mod tests {
     #[test]
     fn removes_only_the_temporary_files_of_one_path() {
         let root = tempfile::tempdir().unwrap();
-        let (path, other) = (root.path().join("key"), root.path().join("keyring"));
+        let path = root.path().join("key");
+        let other = root.path().join("keyring");
         let files = [temporary_path(&path), temporary_path(&other), path.clone()];
         for file in &files {
             fs::write(file, "").unwrap();
@@ -140,7 +141,8 @@ mod tests {
     #[test]
     fn files_and_directories_are_private() {
         let root = tempfile::tempdir().unwrap();
-        let (dir, file) = (root.path().join("a/keys"), root.path().join("a/keys/file"));
+        let dir = root.path().join("a/keys");
+        let file = root.path().join("a/keys/file");
         create_private_dir(&dir).unwrap();
         write_private_file(&file, b"x").unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;

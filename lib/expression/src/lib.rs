@@ -189,7 +189,8 @@ fn string_literal(node: &IdedExpr) -> Option<&str> {
 
 /// Returns the path that a node spells as `a.b` or `a['b']`, unless it starts at one of a macro's `locals`.
 fn path_of(root: &IdedExpr, locals: &[&str]) -> Option<Path> {
-    let (mut node, mut names) = (root, Vec::new());
+    let mut node = root;
+    let mut names = Vec::new();
     loop {
         match &node.expr {
             Expr::Ident(name) if !locals.contains(&name.as_str()) => {
@@ -265,7 +266,8 @@ fn estimate(node: &IdedExpr, sizes: &[u64], cost: &mut u64) -> u64 {
         }
         Expr::Comprehension(fold) => {
             // A large element counts as several small ones.
-            let (iterations, mut each) = (estimate(&fold.iter_range, sizes, cost) / VALUE_COST, 0);
+            let iterations = estimate(&fold.iter_range, sizes, cost) / VALUE_COST;
+            let mut each = 0;
             estimate(&fold.loop_step, sizes, &mut each);
             *cost = cost.saturating_add(iterations.saturating_mul(each));
             VALUE_COST

@@ -41,7 +41,8 @@ impl Schemas {
     }
 
     fn describe_object(&mut self, properties: &[Property]) -> Value {
-        let (mut schemas, mut required) = (Map::new(), Vec::new());
+        let mut schemas = Map::new();
+        let mut required = Vec::new();
         for property in flatten(properties) {
             let field = &property.field;
             let schema = self.describe_field(field);

@@ -109,7 +109,8 @@ fn summarize_spec(spec: JobSpec) -> SpecSummary {
         description: param.description.clone(),
         options: param.options.clone(),
     });
-    let (tasks, params) = (tasks.collect(), params.collect());
+    let tasks = tasks.collect();
+    let params = params.collect();
     let yaml = job_spec::from_proto(spec).ok().map(|spec| berth_spec::to_yaml(&spec));
     SpecSummary { yaml, tasks, params }
 }

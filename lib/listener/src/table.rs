@@ -141,7 +141,8 @@ impl Table {
         self.dropped += 1;
         if self.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             self.logged = Some(Instant::now());
-            let (listener, total) = (self.listener, self.dropped);
+            let listener = self.listener;
+            let total = self.dropped;
             tracing::warn!(listener, %from, %reason, total, "dropped an unauthenticated connection");
         }
     }

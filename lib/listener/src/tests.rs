@@ -45,7 +45,8 @@ fn connections_above_the_authenticated_limits_stay_evictable() {
             .filter(Connection::is_authenticated)
             .collect()
     };
-    let (mut loud, quiet) = (open("loud", 10), open("quiet", 10));
+    let mut loud = open("loud", 10);
+    let quiet = open("quiet", 10);
     assert_eq!((loud.len(), quiet.len()), (3, 2));
     loud.pop();
     assert_eq!(open("loud", 10).len(), 1);
@@ -54,7 +55,8 @@ fn connections_above_the_authenticated_limits_stay_evictable() {
 #[test]
 fn bounds_reserved_memory_per_connection_and_listener() {
     let limiter = Limiter::new("test", LIMITS);
-    let (quiet, greedy) = (admit(&limiter, "10.0.0.1"), admit(&limiter, "10.0.0.2"));
+    let quiet = admit(&limiter, "10.0.0.1");
+    let greedy = admit(&limiter, "10.0.0.2");
     assert!(greedy.reserve(CONNECTION_BYTES_MAX) && !greedy.reserve(1));
     let flood: Vec<_> = (0..90).map(|_| admit(&limiter, "10.0.0.2")).collect();
     for connection in &flood {
@@ -75,7 +77,8 @@ async fn only_unauthenticated_connections_expire() {
     known.authenticate(None);
     let (one, _other) = duplex(1);
     let (reader, writer) = tokio::io::split(one);
-    let (mut reader, mut writer) = (silent.guard(reader), not_reading.guard(writer));
+    let mut reader = silent.guard(reader);
+    let mut writer = not_reading.guard(writer);
     let (read, written) = tokio::join!(reader.read_u8(), writer.write_all(b"too long"));
     assert!(read.is_err() && written.is_err());
     assert_eq!(handshaking.run(std::future::pending::<()>()).await, None);

@@ -211,7 +211,8 @@ impl Builder<'_> {
 
 /// Returns the query with `$1`, `$2` and so on in place of its variables, followed by the variables.
 fn bind(query: &Spanned<&Template>, reader: &mut Reader<'_>) -> Option<Vec<String>> {
-    let (mut text, mut variables) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut variables = Vec::new();
     for piece in query.value.pieces() {
         match piece {
             Piece::Text(plain) => text.push_str(plain),

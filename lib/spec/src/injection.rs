@@ -139,7 +139,8 @@ fn interpreter(program: &str) -> Option<(Language, &'static str)> {
 fn inline_scripts(words: &[String]) -> Vec<(usize, Language)> {
     let mut scripts = Vec::new();
     // The interpreter whose options are being read, and whether one of them announced code.
-    let (mut current, mut expects_code) = (None, false);
+    let mut current = None;
+    let mut expects_code = false;
     for (position, word) in words.iter().enumerate() {
         let Some((language, letters)) = current else {
             current = interpreter(word);

@@ -157,7 +157,8 @@ impl<'s> Reader<'s> {
 
     /// Calls `read` with the segment `step` appended to the current field path.
     pub(crate) fn inside<R>(&mut self, step: &str, read: impl FnOnce(&mut Self) -> R) -> R {
-        let (length, field_start) = (self.path.len(), self.field_start);
+        let length = self.path.len();
+        let field_start = self.field_start;
         if length > 0 && !step.starts_with('[') {
             self.path.push('.');
         }

@@ -93,7 +93,8 @@ impl Shape for Amounts {
 /// If the text is invalid, returns a report of all diagnostics, in source order.
 pub fn parse_tenants(text: &[u8], name: &str) -> Result<Vec<TenantInTree>, Report> {
     let source = source::decode(text, name).map_err(|error| Report::new(error.0, vec![error.1]))?;
-    let (documents, mut reader) = (yaml::read(&source), Reader::new(&source));
+    let documents = yaml::read(&source);
+    let mut reader = Reader::new(&source);
     documents.problems.iter().for_each(|problem| reader.report(problem.clone()));
     let file = match documents.roots.as_slice() {
         [root] => FileFields::read(root, &mut reader),
@@ -105,7 +106,8 @@ pub fn parse_tenants(text: &[u8], name: &str) -> Result<Vec<TenantInTree>, Repor
     };
     let tenants =
         file.and_then(|file| file.tenants.value()?.iter().map(|fields| tenant(&fields.value)).collect());
-    let (tenants, diagnostics) = (tenants.filter(|_| !reader.has_errors()), reader.into_diagnostics());
+    let tenants = tenants.filter(|_| !reader.has_errors());
+    let diagnostics = reader.into_diagnostics();
     tenants.ok_or_else(|| Report::new(source, diagnostics))
 }
 

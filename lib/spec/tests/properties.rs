@@ -268,7 +268,8 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
             .unwrap_or_default(),
         volumes: rng
             .maybe(|rng| {
-                let (path, read_only) = ("/var/lib/data".to_owned(), rng.index(2) == 0);
+                let path = "/var/lib/data".to_owned();
+                let read_only = rng.index(2) == 0;
                 vec![VolumeMount { name: "data".to_owned(), path, read_only, shared: false }]
             })
             .unwrap_or_default(),

@@ -83,7 +83,8 @@ pub struct Certificate {
 impl Certificate {
     /// Reads a certificate in DER. Returns `None` unless the CA with the certificate `authority` issued it.
     pub(crate) fn verify(der: &[u8], authority: &[u8]) -> Option<Certificate> {
-        let (der, authority) = (CertificateDer::from(der), CertificateDer::from(authority));
+        let der = CertificateDer::from(der);
+        let authority = CertificateDer::from(authority);
         let parsed = EndEntityCert::try_from(&der).ok()?;
         let value = |prefix: &str| parsed.valid_uri_names().find_map(|name| name.strip_prefix(prefix));
         let expires = Duration::from_secs(value(EXPIRY_PREFIX)?.parse().ok()?);

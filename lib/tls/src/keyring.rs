@@ -61,7 +61,8 @@ struct Authority {
 
 impl Authority {
     fn new(authority: &CertificateAuthority, cross_certificate: Vec<u8>) -> Authority {
-        let (certificate, key) = (authority.certificate().to_vec(), authority.private_key());
+        let certificate = authority.certificate().to_vec();
+        let key = authority.private_key();
         Authority { certificate, key, cross_certificate, retired: false }
     }
 }

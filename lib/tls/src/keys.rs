@@ -106,7 +106,8 @@ struct CredentialsFile {
 
 impl CredentialsFile {
     fn new(key: &HostKey, bundle: &CredentialBundle) -> CredentialsFile {
-        let (certificate, keyring) = (bundle.certificate.clone(), bundle.keyring.encode());
+        let certificate = bundle.certificate.clone();
+        let keyring = bundle.keyring.encode();
         CredentialsFile { key: key.0.serialize_der(), certificate, keyring }
     }
 

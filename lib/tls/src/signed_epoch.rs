@@ -31,7 +31,8 @@ impl SignedEpoch {
     }
 
     pub(crate) fn is_signed_by(&self, ca: &[u8]) -> bool {
-        let (algorithm, text) = (webpki::ring::ECDSA_P256_SHA256, signed_text(self.epoch));
+        let algorithm = webpki::ring::ECDSA_P256_SHA256;
+        let text = signed_text(self.epoch);
         webpki::EndEntityCert::try_from(&CertificateDer::from(ca))
             .and_then(|ca| ca.verify_signature(algorithm, text.as_bytes(), &self.signature))
             .is_ok()

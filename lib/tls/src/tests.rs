@@ -47,7 +47,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Has a server's CA issue a certificate at the time `issued`.
 fn issue(server: &Credentials, identity: &Identity, issued: SystemTime) -> (HostKey, CredentialBundle) {
-    let (key, keyring) = (HostKey::create().unwrap(), server.keyring());
+    let key = HostKey::create().unwrap();
+    let keyring = server.keyring();
     let request = CertificateRequest { identity, public_key: key.public_key(), claims: b"claims", issued };
     let certificate = keyring.signer().unwrap().sign(&request).unwrap();
     let keyring = if let Identity::Node(_) = identity { keyring.public() } else { Keyring::clone(&keyring) };
@@ -164,7 +165,8 @@ fn agents_get_no_private_keys() {
     let dir = tempfile::tempdir().unwrap();
     let server = Credentials::bootstrap(dir.path(), 1).unwrap();
     rotate_authority(&server);
-    let (keyring, public) = (server.keyring(), server.keyring().public());
+    let keyring = server.keyring();
+    let public = server.keyring().public();
     assert!(public.signer().is_none() && public.secrets_keys().next().is_none());
     assert_eq!((keyring.trusted().count(), public.trusted().count()), (2, 1));
 }

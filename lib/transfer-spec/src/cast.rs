@@ -57,7 +57,8 @@ impl Cast {
         if text.len() > MAX_LEN {
             return Err(invalid(format!("it is longer than {MAX_LEN} bytes")));
         }
-        let (mut cast, mut rest) = (Cast::default(), Some(text));
+        let mut cast = Cast::default();
+        let mut rest = Some(text);
         while let Some(text) = rest.map(str::trim) {
             if let Some(format) = text.strip_prefix("format=") {
                 if !format.contains('%') || format.contains("format=") {
@@ -110,7 +111,8 @@ impl Zone {
     fn parse_offset(text: &str) -> Option<i32> {
         let (sign, rest) = text.split_at_checked(1).filter(|(sign, _)| ["+", "-"].contains(sign))?;
         let (hours, minutes) = rest.split_once(':')?;
-        let (hours, minutes) = (hours.parse::<u8>().ok()?, minutes.parse::<u8>().ok()?);
+        let hours = hours.parse::<u8>().ok()?;
+        let minutes = minutes.parse::<u8>().ok()?;
         let seconds = i32::from(hours) * 3600 + i32::from(minutes) * 60;
         (hours < 24 && minutes < 60).then_some(if sign == "-" { -seconds } else { seconds })
     }

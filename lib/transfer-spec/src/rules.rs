@@ -257,9 +257,11 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
         let scheme = location.split("://").next().unwrap_or_default();
         Store::of(location).ok_or_else(|| Error::new(side, format!("unknown store `{scheme}://`")))
     };
-    let (reads_parquet, writes_parquet) = (parquet::is_source(from, &options.include), parquet::is_named(to));
+    let reads_parquet = parquet::is_source(from, &options.include);
+    let writes_parquet = parquet::is_named(to);
     let converts = parquet::converts(from, to, options);
-    let (copies_schema, can_split) = (is_schema(from), can_split(from, to, options));
+    let copies_schema = is_schema(from);
+    let can_split = can_split(from, to, options);
     if copies_schema != is_schema(to) {
         let remedy = "as in `from: pg://crm/public.*` and `to: mysql://shop/*`";
         return Err(Error::new(
@@ -268,7 +270,8 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
         ));
     }
     let formats = parquet::text_format(from).zip(parquet::text_format(to));
-    let (from, to) = (store("from", from)?, store("to", to)?);
+    let from = store("from", from)?;
+    let to = store("to", to)?;
     let transfer = Transfer {
         from,
         to,
@@ -311,7 +314,8 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
         "only verify" => "verification".to_owned(),
         option => format!("`{option}`"),
     };
-    let (from, to) = (transfer.from.description(), transfer.to.description());
+    let from = transfer.from.description();
+    let to = transfer.to.description();
     Err(Error::new(
         field,
         format!("{subject} requires {}; this transfer is from {from} to {to}", rule.requires),

@@ -91,7 +91,8 @@ impl BlobRange {
 
 /// Packs the ranges of the blobs, in order, into batches that each fit in a request.
 pub fn batches(blobs: &[Blob]) -> Vec<Vec<BlobRange>> {
-    let (mut batches, mut bytes) = (Vec::<Vec<BlobRange>>::new(), 0);
+    let mut batches = Vec::<Vec<BlobRange>>::new();
+    let mut bytes = 0;
     for range in blobs.iter().flat_map(|blob| blob.ranges()) {
         bytes += range.length;
         match batches.last_mut() {

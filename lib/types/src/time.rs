@@ -47,10 +47,14 @@ impl Timestamp {
     /// Formats the timestamp as RFC 3339 in UTC, such as `2025-11-02T06:00:00Z`. Milliseconds are omitted if
     /// zero.
     pub fn rfc3339(self) -> String {
-        let (days, in_day) = (self.0 / 86_400_000, self.0 % 86_400_000);
+        let days = self.0 / 86_400_000;
+        let in_day = self.0 % 86_400_000;
         let (year, month, day) = civil_from_days(days);
-        let (seconds, millis) = (in_day / 1000, in_day % 1000);
-        let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+        let seconds = in_day / 1000;
+        let millis = in_day % 1000;
+        let hour = seconds / 3600;
+        let minute = seconds / 60 % 60;
+        let second = seconds % 60;
         let fraction = if millis == 0 { String::new() } else { format!(".{millis:03}") };
         format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
     }
@@ -90,7 +94,8 @@ pub(crate) fn civil_from_days(days: u64) -> (u64, u64, u64) {
     const ERA_DAYS: u64 = 146_097;
     // The offset is the number of days from 0000-03-01 to the Unix epoch.
     let since_era = days + 719_468;
-    let (era, day_of_era) = (since_era / ERA_DAYS, since_era % ERA_DAYS);
+    let era = since_era / ERA_DAYS;
+    let day_of_era = since_era % ERA_DAYS;
     // Count the leap days so far in this 400-year era. Every 4th year (1,461 days) is a leap year, except for
     // every 100th (36,524 days), unless it is also a 400th.
     let leap_days = day_of_era / 1_460 + day_of_era / (ERA_DAYS - 1) - day_of_era / 36_524;

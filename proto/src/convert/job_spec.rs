@@ -39,7 +39,8 @@ pub fn check_size(spec: &JobSpec) -> Result<(), Error> {
 /// Returns the first field that is missing or cannot be represented, with its path.
 pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
     if spec.feature_level > level::MAX_SUPPORTED {
-        let (needed, supported) = (spec.feature_level, level::MAX_SUPPORTED);
+        let needed = spec.feature_level;
+        let supported = level::MAX_SUPPORTED;
         return Err(Error::new(ErrorKind::Custom(format!(
             "the spec requires feature level {needed}, but this release supports only {supported}; see \
              `berth operator upgrade status`"

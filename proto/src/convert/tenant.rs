@@ -53,7 +53,8 @@ pub fn to_proto(tenant: &TenantSpec) -> v1::TenantSpec {
 /// See [`from_proto`]. Also fails if an amount is too large or a name is duplicated.
 pub fn all_from_proto(tenants: Vec<v1::TenantInTree>) -> Result<Vec<TenantInTree>, Error> {
     check_range(tenants.len() as u64, 1, TENANTS_MAX, "tenants")?;
-    let (tenants, mut seen) = (convert_each(tenants, "tenants", in_tree_from_proto)?, BTreeSet::new());
+    let tenants = convert_each(tenants, "tenants", in_tree_from_proto)?;
+    let mut seen = BTreeSet::new();
     match tenants.iter().position(|tenant| !seen.insert(&tenant.spec.name)) {
         Some(at) => Err(Error::at("name", ErrorKind::Duplicate(tenants[at].spec.name.clone()))
             .at_index(at)

@@ -129,7 +129,8 @@ fn rejects_what_the_parser_rejects() {
                   docker.work_dir security.user";
     assert_eq!(paths.join(" ").replace("tasks[0].", ""), fields);
     assert_eq!(error_path(|spec| spec.kind = v1::JobKind::Service.into()), "kind");
-    let (kind, default_value) = (v1::ParamKind::Integer.into(), Some("x".to_owned()));
+    let kind = v1::ParamKind::Integer.into();
+    let default_value = Some("x".to_owned());
     let invalid = v1::Param { name: "p".into(), kind, default_value, ..Default::default() };
     assert_eq!(error_path(|spec| spec.params = vec![invalid]), "params.p.default");
 }
@@ -182,7 +183,8 @@ fn templates_may_use_only_upstream_outputs() {
 
 #[test]
 fn max_parallel_requires_array_that_is_not_gang() {
-    let (single, array) = (v1::task_spec::Count::Single(v1::Single {}), v1::task_spec::Count::Fixed(3));
+    let single = v1::task_spec::Count::Single(v1::Single {});
+    let array = v1::task_spec::Count::Fixed(3);
     for (count, gang, limit) in [(single, None, 2), (array.clone(), Some(1), 2), (array, None, 0)] {
         let path = error_path(|spec| {
             let task = &mut spec.tasks[0];

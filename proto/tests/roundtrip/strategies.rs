@@ -113,8 +113,8 @@ fn program() -> impl Strategy<Value = ProgramSpec> {
         }),
         ("[a-z]{1,9}", template()).prop_map(|(name, value)| {
             let location = |text: &str| Template::parse(text).expect("no variables");
-            let (from, to) =
-                (location(&format!("pg://crm/{name}")), location(&format!("az://{name}/raw/x/")));
+            let from = location(&format!("pg://crm/{name}"));
+            let to = location(&format!("az://{name}/raw/x/"));
             ProgramSpec::Transfer(Transfer { from, to, options: vec![("query".to_owned(), value)] })
         }),
     ]

@@ -103,7 +103,8 @@ impl Catalog {
     /// # Errors
     /// Fails if the segment cannot be read.
     pub fn raw_chunks(&self, segment: &LogSegment, from: u32, bytes: u32) -> io::Result<Vec<Vec<u8>>> {
-        let (reader, mut start) = (Reader::open(&self.dir, &segment.name)?, from);
+        let reader = Reader::open(&self.dir, &segment.name)?;
+        let mut start = from;
         let chunks = self.chunks_of(segment, from).into_iter().take_while(|chunk| chunk.start - from < bytes);
         // Read contiguous ranges, so that the replica gets identical bytes even if the chunk list is wrong.
         chunks.map(|chunk| reader.raw(std::mem::replace(&mut start, chunk.end), chunk.end)).collect()

@@ -134,7 +134,9 @@ impl Fragment {
 impl Chunk {
     /// Groups fragments into as few chunks as possible, preserving their order.
     pub fn batch(fragments: impl IntoIterator<Item = Fragment>) -> Vec<Chunk> {
-        let (mut chunks, mut chunk, mut bytes) = (Vec::new(), Chunk::default(), 0);
+        let mut chunks = Vec::new();
+        let mut chunk = Chunk::default();
+        let mut bytes = 0;
         for fragment in fragments {
             bytes += fragment.encoded_len();
             chunk.fragments.push(fragment);

@@ -42,7 +42,8 @@ impl Limits {
         segments: impl Iterator<Item = &'a LogSegment>,
         now_ms: u64,
     ) -> Vec<SegmentId> {
-        let (mut to_evict, mut total) = (Vec::new(), 0);
+        let mut to_evict = Vec::new();
+        let mut total = 0;
         let mut groups: BTreeMap<&RetentionGroup, (Weight, VecDeque<&LogSegment>)> = BTreeMap::new();
         for segment in segments {
             if segment.last.newest_ms.saturating_add(self.retention_ms) <= now_ms {

@@ -151,7 +151,8 @@ impl LineId {
     /// Parses the [`fmt::Display`] form.
     pub fn parse(text: &str) -> Option<LineId> {
         let mut numbers = text.split('-').map(|part| u64::from_str_radix(part, 16).ok());
-        let (time_ms, segment) = (numbers.next()??, SegmentId(numbers.next()??));
+        let time_ms = numbers.next()??;
+        let segment = SegmentId(numbers.next()??);
         let mut next_u32 = || u32::try_from(numbers.next()??).ok();
         Some(LineId { time_ms, segment, start: next_u32()?, end: next_u32()?, number: next_u32()? })
     }
@@ -171,7 +172,8 @@ mod tests {
     fn results_stay_bounded_and_retain_frequent_errors() {
         let mut results = SearchResults::new(3, None);
         for number in 0..30_000 {
-            let (time_ms, group) = (u64::from(number) * 1000, if number % 100 == 0 { 0 } else { number });
+            let time_ms = u64::from(number) * 1000;
+            let group = if number % 100 == 0 { 0 } else { number };
             results.count(time_ms, Some((group, number % 3 + 1)), || LineId {
                 time_ms,
                 number,

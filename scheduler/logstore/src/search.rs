@@ -22,7 +22,8 @@ const CONTEXT_FRAGMENTS_MAX: usize = 64;
 
 /// Adds the matches from unindexed chunks to the index's response, newest first, until the request's timeout.
 pub fn complete(catalog: &Catalog, request: &IndexRequest, response: IndexResponse) -> SearchResults {
-    let (IndexResponse { mut results, covered }, query) = (response, &request.query);
+    let IndexResponse { mut results, covered } = response;
+    let query = &request.query;
     let deadline = Instant::now() + request.timeout;
     let from = |segment: &LogSegment| covered.get(&segment.name.id).copied().unwrap_or(0);
     let mut segments: Vec<&LogSegment> = catalog

@@ -144,12 +144,15 @@ impl Store {
         chunks: impl Iterator<Item = (Vec<u8>, Chunk)>,
     ) -> io::Result<()> {
         let before = self.catalog.segment(name.id).map(|segment| segment.last).unwrap_or_default();
-        let (mut bytes, mut rows, mut last) = (Vec::new(), Vec::new(), before);
+        let mut bytes = Vec::new();
+        let mut rows = Vec::new();
+        let mut last = before;
         for (compressed, chunk) in chunks {
             last = list::add(&mut rows, last, &chunk, compressed.len())?;
             bytes.extend(compressed);
         }
-        let (dir, is_new) = (&self.catalog.dir, before.end == 0);
+        let dir = &self.catalog.dir;
+        let is_new = before.end == 0;
         let segment = OpenOptions::new().write(true).create(is_new).open(name.path(dir))?;
         segment.write_all_at(&bytes, before.end.into())?;
         segment.sync_data()?;
@@ -176,7 +179,8 @@ impl Store {
 
 /// Reconciles a segment with its chunk list, and returns the last entry.
 fn repair(dir: &Path, name: &SegmentName) -> io::Result<ChunkEntry> {
-    let (path, list_path) = (name.path(dir), name.list_path(dir));
+    let path = name.path(dir);
+    let list_path = name.list_path(dir);
     let length = path.metadata()?.len();
     if let Some(last) = list::last(&list_path).filter(|last| u64::from(last.end) == length) {
         return Ok(last);

@@ -27,8 +27,9 @@ struct Span {
 impl Stream {
     /// Locates the chunks of a stream. Chunks that are entirely older than `since_ms` may be omitted.
     pub fn find(catalog: &Catalog, tenant: &str, source: &Source, since_ms: u64) -> Stream {
-        let (group, stream_key, mut spans) =
-            (RetentionGroup::Output(tenant.to_owned()), source.stream_key(), Vec::new());
+        let group = RetentionGroup::Output(tenant.to_owned());
+        let stream_key = source.stream_key();
+        let mut spans = Vec::new();
         for segment in catalog
             .segments()
             .filter(|segment| segment.name.group == group && segment.last.newest_ms >= since_ms)

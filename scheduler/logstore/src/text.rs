@@ -48,7 +48,8 @@ impl<'a> Iterator for Words<'a> {
 
 /// Appends the case-folded, truncated form of a word.
 pub fn push_folded(to: &mut String, word: &str) {
-    let (word, start) = (&word[..word.floor_char_boundary(WORD_BYTES_MAX)], to.len());
+    let word = &word[..word.floor_char_boundary(WORD_BYTES_MAX)];
+    let start = to.len();
     if word.is_ascii() {
         to.push_str(word);
         to[start..].make_ascii_lowercase();

@@ -117,7 +117,8 @@ impl Provider {
     fn client(&self, redirect_uri: &str) -> Result<Client, Error> {
         let redirect =
             RedirectUrl::new(redirect_uri.to_owned()).map_err(|_| Error::Request("redirect URI"))?;
-        let (metadata, id) = (self.metadata()?, ClientId::new(self.config.client_id.clone()));
+        let metadata = self.metadata()?;
+        let id = ClientId::new(self.config.client_id.clone());
         let client = CoreClient::from_provider_metadata((*metadata).clone(), id, self.client_secret()?);
         Ok(client.set_redirect_uri(redirect))
     }

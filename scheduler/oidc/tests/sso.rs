@@ -172,7 +172,8 @@ fn server_config(issuer: &Issuer) -> config::Config {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_decide_access_and_the_audit_log_names_the_user() {
-    let (issuer, tasks) = (Issuer::start(), Tasks::new());
+    let issuer = Issuer::start();
+    let tasks = Tasks::new();
     let config = server_config(&issuer);
     let keys = config.data_dir.join(config::KEYS);
     let server = Server::start(config, &tasks, &Registry::new(), &Health::new()).await.unwrap();
@@ -182,7 +183,8 @@ async fn groups_decide_access_and_the_audit_log_names_the_user() {
     let anonymous = Client::connect(berth_client::Config { ca_fingerprint, ..servers.clone() }).unwrap();
     let sign_in = async |user, tenant: &str| {
         let begun = anonymous.begin_sso(REDIRECT_URI).await?;
-        let (redirect_uri, code) = (REDIRECT_URI.to_owned(), issuer.authorize(&begun.url, user));
+        let redirect_uri = REDIRECT_URI.to_owned();
+        let code = issuer.authorize(&begun.url, user);
         let redirect =
             SsoRedirect { redirect_uri, code, verifier: begun.verifier, tenant: tenant.to_owned() };
         Client::connect(servers.clone().token(anonymous.finish_sso(redirect).await?.token))

@@ -40,7 +40,9 @@ pub fn simulate_run(
         Param { default: param.default.clone().or(Some(one)), ..param.clone() }
     };
     let spec = JobSpec { params: spec.params.iter().map(with_default).collect(), upload: None, ..spec };
-    let (tenant, job, start) = (spec.tenant.clone(), spec.name.clone(), Some(RequestId(state.hash())));
+    let tenant = spec.tenant.clone();
+    let job = spec.name.clone();
+    let start = Some(RequestId(state.hash()));
     // The run follows an apply, which may replace a deployed job.
     let registered = state.tenant_named(&tenant).and_then(|tenant| state.job_named(tenant, &job));
     let submit = Submit {
@@ -92,8 +94,11 @@ pub fn simulate_apply(
     spec: &JobSpec,
     facts: Option<ResolvedData>,
 ) -> Result<State, Rejection> {
-    let (tenant, job, now) = (spec.tenant.clone(), spec.name.clone(), state.time());
-    let (mut state, spec) = (state.clone(), Some(Arc::new(JobSpec { upload: None, ..spec.clone() })));
+    let tenant = spec.tenant.clone();
+    let job = spec.name.clone();
+    let now = state.time();
+    let mut state = state.clone();
+    let spec = Some(Arc::new(JobSpec { upload: None, ..spec.clone() }));
     match simulate(&mut state, Command::Submit(Submit { tenant, job, spec, facts, ..Submit::default() }), now)
         .reply
     {

@@ -174,7 +174,8 @@ fn blame_services(state: &State, run: &Run, mut reason: WaitReason) -> WaitReaso
     if let WaitReason::Quota { what } | WaitReason::Placement { what } = &mut reason
         && !names.is_empty()
     {
-        let (names, timeout) = (names.join(", "), state.stall_timeout(run));
+        let names = names.join(", ");
+        let timeout = state.stall_timeout(run);
         *what +=
             &format!("; the run's services ({names}) hold resources, and fail if no task runs for {timeout}");
     }

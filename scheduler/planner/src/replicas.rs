@@ -103,7 +103,8 @@ struct Measurement {
 impl ReplicaScaler {
     /// Replaces a node's report. A node can speak only for its own attempts, and for tenants that may use it.
     pub fn record(&mut self, state: &State, node: NodeHandle, mut report: LoadReport, now: Millis) {
-        let (tables, Some(host)) = (state.tables(), state.tables().nodes().get(node)) else { return };
+        let tables = state.tables();
+        let Some(host) = state.tables().nodes().get(node) else { return };
         report.instances.retain(|load| {
             state.is_service_attempt(load.attempt) && state.attempt(load.attempt).node == node
         });
@@ -165,7 +166,8 @@ impl ReplicaScaler {
             {
                 decisions.push(ServiceDecision::Recycle { job, at });
             }
-            let (from, Some(scaling)) = (service.replicas, spec.replicas.autoscaling()) else { continue };
+            let from = service.replicas;
+            let Some(scaling) = spec.replicas.autoscaling() else { continue };
             let history = self.histories.entry(job).or_insert_with(|| History::new(from, now));
             if history.replicas != from {
                 *history = History::new(from, now);

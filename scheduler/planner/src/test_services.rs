@@ -21,8 +21,8 @@ pub(crate) fn web(tenant: &str, fields: &str) -> Command {
 pub(crate) fn health_reports(state: &State) -> Vec<Command> {
     let unready = state.tables().health().iter().filter(|(_, health)| !health.status.ready);
     let reports = unready.map(|(&attempt, _)| {
-        let (node, status) =
-            (state.attempt(attempt).node, HealthStatus { ready: true, ..HealthStatus::default() });
+        let node = state.attempt(attempt).node;
+        let status = HealthStatus { ready: true, ..HealthStatus::default() };
         Command::RecordHealth(HealthReport {
             node,
             epoch: state.node(node).epoch,

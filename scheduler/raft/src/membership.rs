@@ -245,7 +245,9 @@ impl Membership {
                 (false, true) => Suffrage::Nonvoter,
                 (true, true) => return Err(InvalidMembershipError),
             };
-            let (id, address, incarnation) = (member.id, member.address.clone(), member.incarnation);
+            let id = member.id;
+            let address = member.address.clone();
+            let incarnation = member.incarnation;
             members.insert(id, Member { id, address, suffrage, standby: member.standby, incarnation });
         }
         Ok(Self { members, next_id: proto.next_id, fence_after_ms: proto.fence_after_ms })

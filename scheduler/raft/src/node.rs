@@ -135,7 +135,8 @@ impl Node {
         if !opened.start.awaiting_handshake.is_empty() {
             tracing::info!(members = ?opened.start.awaiting_handshake, "waiting for a handshake with these initial members");
         }
-        let (log, snapshots) = (Arc::new(opened.log), Arc::new(opened.snapshots));
+        let log = Arc::new(opened.log);
+        let snapshots = Arc::new(opened.snapshots);
         observer.on_restored(opened.applier.machine(), opened.applier.applied());
         let listen = listener.local_addr().map_err(StartError::Listener)?;
         let mut driver = Driver::new(opened.start)?;

@@ -152,7 +152,8 @@ impl Transport {
             signed_epoch: admission.signed_epoch(),
             ..identity.to_proto(address)
         };
-        let (peers, connector) = (ArcSwap::default(), Connector(dialer));
+        let peers = ArcSwap::default();
+        let connector = Connector(dialer);
         let addresses = Mutex::new(AddressBook::new(identity.member, configured_peers));
         Self { shared: Arc::new(Shared { own, admission, local, addresses, peers, connector, tasks }) }
     }

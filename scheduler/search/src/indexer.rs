@@ -43,7 +43,8 @@ pub(crate) struct Indexer {
 impl Indexer {
     /// Opens the index of a segment directory, recreating it if it is missing, corrupt or in another format.
     pub(crate) fn open(segments_dir: &Path) -> Result<Indexer> {
-        let (dir, fields) = (segments_dir.join(DIR), Fields::new());
+        let dir = segments_dir.join(DIR);
+        let fields = Fields::new();
         let (index, covered) = match open_valid(&dir) {
             Some(found) => found,
             None => {

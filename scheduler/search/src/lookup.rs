@@ -20,12 +20,14 @@ use crate::snapshot::Snapshot;
 const COUNTED_MAX: u64 = 500_000;
 
 pub(crate) fn search(snapshot: &Snapshot, request: &IndexRequest) -> Result<IndexResponse> {
-    let (mut results, time_range) = (request.results.clone(), &request.query.time_ms);
+    let mut results = request.results.clone();
+    let time_range = &request.query.time_ms;
     let deadline = Instant::now() + request.timeout;
     let clauses = request.query.clauses.iter().map(|clause| PreparedClause::new(clause, &snapshot.fields));
     let clauses = clauses.collect::<Result<Vec<_>>>()?;
     for segment in &snapshot.segments {
-        let (times, newest_ms) = (segment.times(), segment.times().max_value());
+        let times = segment.times();
+        let newest_ms = segment.times().max_value();
         if newest_ms < time_range.start || times.min_value() >= time_range.end {
             continue;
         }
@@ -82,7 +84,8 @@ fn matching(
         ));
     }
     scorers.sort_by_key(|(is_negated, terms)| (*is_negated, terms.iter().map(DocSet::cost).sum::<u64>()));
-    let (mut scorers, mut lines) = (scorers.into_iter().peekable(), Vec::new());
+    let mut scorers = scorers.into_iter().peekable();
+    let mut lines = Vec::new();
     match scorers.next_if(|(is_negated, _)| !is_negated) {
         Some((_, terms)) => {
             for mut term in terms {

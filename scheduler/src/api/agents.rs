@@ -64,7 +64,8 @@ pub(super) fn own_attempt<'a>(
     let attempt = state.tables().attempts().get(handle).filter(|attempt| attempt.is_live());
     let attempt =
         attempt.ok_or_else(|| Status::not_found("the attempt does not exist or has already finished"))?;
-    let (node, step) = (state.node(attempt.node), state.step_of_attempt(handle));
+    let node = state.node(attempt.node);
+    let step = state.step_of_attempt(handle);
     // A replaced node has passed its name, and thus the certificate, on to another host.
     if !node.owns_name() || !may_act_for(admitted.certificate(), &node.name) {
         return Err(Status::permission_denied("the attempt is assigned to a different node"));
@@ -93,7 +94,8 @@ impl Agents for Api {
         let known = (!admitted.is_anonymous()).then(|| admitted.server.known_agents.clone());
         let Subsystems { log, connections, tasks, .. } = admitted.server;
         if !log.is_leader() {
-            let (address, node) = (log.leader_address().await, log.node());
+            let address = log.leader_address().await;
+            let node = log.node();
             let redirect = redirect_to_leader(node.identity().member, &node.status().borrow(), address);
             return Ok(Response::new(Box::pin(futures_util::stream::iter([Ok(redirect)]))));
         }
@@ -109,7 +111,8 @@ impl Agents for Api {
         let span = tracing::info_span!(parent: None, "agent.session", node = tracing::field::Empty);
         let mut pending_span = Some(span.clone());
         let receive = async move {
-            let (mut _known, mut stopped) = (None, pin!(stop.cancelled()));
+            let mut _known = None;
+            let mut stopped = pin!(stop.cancelled());
             let mut hello_timeout = pin!(tokio::time::sleep(HELLO_TIMEOUT));
             loop {
                 tokio::select! {
@@ -200,7 +203,8 @@ impl Agents for Api {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         admitted.require_encryption()?;
         // A server that is cut off from the leader must not hand out secrets by an outdated binding.
-        let (vault, state) = (&admitted.server.vault, &admitted.read(false).await?.state);
+        let vault = &admitted.server.vault;
+        let state = &admitted.read(false).await?.state;
         let step = own_attempt(&admitted, state, AttemptHandle(request.attempt))?;
         // Require a certificate, because a token does not identify a node. On the local socket, root and the
         // server's user are exempt.
@@ -227,7 +231,8 @@ impl Agents for Api {
         request: Request<agent::InputsRequest>,
     ) -> Result<Response<Self::InputsStream>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let (view, attempt) = (admitted.read(false).await?, AttemptHandle(request.attempt));
+        let view = admitted.read(false).await?;
+        let attempt = AttemptHandle(request.attempt);
         let tenant = view.state.tenant_of_step(own_attempt(&admitted, &view.state, attempt)?);
         let (parts, queue) = mpsc::channel(inputs::QUEUE_MAX);
         let sender = inputs::InputSender { blobs: admitted.server.blobs.clone(), tenant, parts };
@@ -288,13 +293,14 @@ impl Agents for Api {
                 }
                 RecoveredAttempt { update, ..trace }
             };
-            let (traces, volumes) =
-                (traces.into_iter().map(bounded).collect(), part.last.then_some(part.volumes));
+            let traces = traces.into_iter().map(bounded).collect();
+            let volumes = part.last.then_some(part.volumes);
             let traces = RecoveredAttempts { node, epoch: NodeEpoch(part.epoch), attempts: traces, volumes };
             admitted.write(None, Command::RecordRecoveredAttempts(traces)).await?;
         }
         let earlier = state.index().attempts_on(node).map(|attempt| attempt.0).collect();
-        let (from, epoch) = (Some(restore.lost_from.0), state.node(node).epoch.0);
+        let from = Some(restore.lost_from.0);
+        let epoch = state.node(node).epoch.0;
         Ok(Response::new(agent::RecoverAttemptsReply {
             from,
             earlier,
@@ -348,7 +354,8 @@ fn log_assignments(session: &Span, log: &Log, message: &agent::ToAgent) {
     if let Some(to_agent::Message::Desired(desired)) = &message.message
         && run_logging::is_enabled()
     {
-        let (_entered, view) = (session.enter(), log.latest());
+        let _entered = session.enter();
+        let view = log.latest();
         for assignment in &desired.set {
             run_logging::log_attempt(&view.state, AttemptHandle(assignment.attempt), "assignment sent");
         }

@@ -62,7 +62,8 @@ impl Authorizer {
         let access = request.extensions().get::<Access>();
         let access = access
             .ok_or_else(|| error_status(ErrorCode::Internal, "the request bypassed the auth middleware"))?;
-        let (resource, span) = (resource(request.get_ref()), Span::current());
+        let resource = resource(request.get_ref());
+        let span = Span::current();
         if let Resource::Tenant(tenant) = resource {
             span.record("tenant", tenant);
         }
@@ -177,7 +178,8 @@ impl Authorized<'_> {
     /// Resolves when the caller's token is revoked, expires or loses access to a granted tenant, or when this server
     /// is cut off. Streaming responses end at that point.
     pub(super) fn revoked(&self) -> BoxFuture<'static, ()> {
-        let (log, token) = (self.server.log.clone(), self.grant.caller().token);
+        let log = self.server.log.clone();
+        let token = self.grant.caller().token;
         let granted = self.scope().clone();
         Box::pin(async move {
             let Some(token) = token else { return std::future::pending().await };

@@ -66,7 +66,8 @@ impl Batches for Api {
 
     async fn plan_repair(&self, request: Request<v1::PlanRepairRequest>) -> BatchResult {
         let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
-        let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.caller_scope().clone());
+        let view = admitted.read(request.stale_ok).await?;
+        let scope = admitted.caller_scope().clone();
         let v1::PlanRepairRequest { tenant, job, window: text, only_stale, max_parallel, .. } = request;
         let allowed = allowed_tenants(&scope, &view.state)?;
         let request = repair_request(WindowSelector { tenant, job, text }, only_stale, max_parallel, allowed);
@@ -92,7 +93,8 @@ impl Batches for Api {
         if tenant.is_empty() && !job.is_empty() {
             return Err(invalid("tenant", "must be set with a job name"));
         }
-        let (view, scope) = (admitted.read(stale_ok).await?, admitted.scope().clone());
+        let view = admitted.read(stale_ok).await?;
+        let scope = admitted.scope().clone();
         let state = &view.state;
         let batches = state.tables().batches().iter().rev().filter(|(_, batch)| {
             can_see_tenant(&scope, state, batch.tenant)
@@ -111,7 +113,8 @@ impl Batches for Api {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
         let action = BatchAction::ALL.into_iter().find(|action| action.as_str() == request.action);
         let action = action.ok_or_else(|| invalid("action", "must be `pause`, `resume` or `cancel`"))?;
-        let (view, id) = (admitted.read(false).await?, request.id);
+        let view = admitted.read(false).await?;
+        let id = request.id;
         let batch = find_batch(&view.state, admitted.scope(), id)?;
         // Pausing, resuming or cancelling a repair affects runs in every tenant that it covers.
         let exceeds_scope = view.state.rebuilds(id).any(|(window, rebuild)| {

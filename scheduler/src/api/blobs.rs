@@ -47,12 +47,14 @@ impl<'a> TenantBlobs<'a> {
     async fn of_attempt(admitted: Authorized<'a>, attempt: u64) -> Result<TenantBlobs<'a>, Status> {
         let view = admitted.read(false).await?;
         let step = own_attempt(&admitted, &view.state, AttemptHandle(attempt))?;
-        let (tenant, run) = (view.state.tenant_of_step(step), Some(step.run));
+        let tenant = view.state.tenant_of_step(step);
+        let run = Some(step.run);
         Ok(TenantBlobs { admitted, view, tenant, run })
     }
 
     async fn reserve(&self, blobs: &[v1::Blob]) -> Result<v1::MissingBlobs, Status> {
-        let (blobs, server) = (convert::from_proto(blobs).map_err(malformed)?, self.admitted.server);
+        let blobs = convert::from_proto(blobs).map_err(malformed)?;
+        let server = self.admitted.server;
         let now = server.log.clocks().cluster_time(&self.view.state);
         let mut unleased = blobs.clone();
         unleased.retain(|blob| self.record(*blob).is_none_or(|record| record.leased + RENEW_AFTER <= now));
@@ -72,8 +74,8 @@ impl<'a> TenantBlobs<'a> {
     }
 
     async fn commit(&self, blobs: &[v1::Blob], manifest: Option<Digest>) -> Result<v1::MissingBlobs, Status> {
-        let (blobs, confirmed_index) =
-            (convert::from_proto(blobs).map_err(malformed)?, self.view.applied.index);
+        let blobs = convert::from_proto(blobs).map_err(malformed)?;
+        let confirmed_index = self.view.applied.index;
         if let Some(blob) = blobs.iter().find(|blob| self.record(**blob).is_none()) {
             return Err(Error::NotReserved(blob.digest).into());
         }
@@ -106,7 +108,8 @@ impl<'a> TenantBlobs<'a> {
 
     /// Rejects outputs that contain a secret of their run. No client can read them before they are committed.
     async fn check_for_secrets(&self, run: RunHandle, blobs: &[Blob]) -> Result<(), Status> {
-        let (view, vault) = (Arc::clone(&self.view), self.admitted.server.vault.clone());
+        let view = Arc::clone(&self.view);
+        let vault = self.admitted.server.vault.clone();
         let busy = || Status::unavailable("cannot check the outputs for secrets now");
         let mask = spawn_blocking(move || Mask::for_stream(&view.state, run, vault.as_deref())).await;
         let mask = mask.ok().flatten().ok_or_else(busy)?;
@@ -114,7 +117,8 @@ impl<'a> TenantBlobs<'a> {
             return Ok(());
         }
         for blob in blobs {
-            let (key, mask) = ((self.tenant, blob.digest), mask.clone());
+            let key = (self.tenant, blob.digest);
+            let mask = mask.clone();
             if self.admitted.server.blobs.with_file(key, move |file| mask.is_found_in(file)).await? {
                 return Err(error_status(ErrorCode::Invalid, format!("a file or list {CONTAINS_SECRET}")));
             }

@@ -27,7 +27,8 @@ impl Lineage for Api {
         request: Request<v1::ListDatasetsRequest>,
     ) -> Result<Response<v1::ListDatasetsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
-        let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.scope().clone());
+        let view = admitted.read(request.stale_ok).await?;
+        let scope = admitted.scope().clone();
         let state = &view.state;
         let datasets = state.with_upstream(visible_datasets(state, &scope).into_iter()).into_iter();
         let datasets = datasets.filter(|dataset| {
@@ -39,9 +40,11 @@ impl Lineage for Api {
 
     async fn trace(&self, request: Request<v1::TraceRequest>) -> Result<Response<v1::TraceReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
-        let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.caller_scope().clone());
+        let view = admitted.read(request.stale_ok).await?;
+        let scope = admitted.caller_scope().clone();
         let now = admitted.server.log.time().time;
-        let (state, datasets) = (&view.state, visible_datasets(&view.state, &scope));
+        let state = &view.state;
+        let datasets = visible_datasets(&view.state, &scope);
         let (vertices, run) = resolve_subject(state, &scope, &datasets, request, now)?;
         Ok(Response::new(v1::TraceReply {
             suggestions: run.map(|run| subject::suggestions(state, &datasets, run)).unwrap_or_default(),

@@ -166,14 +166,16 @@ pub(super) fn find_attempt(
         let message = format!("the run has several tasks; specify one of {}", names.join(", "));
         return Err(error_status(ErrorCode::UnknownTask, message));
     };
-    let (handle, step) = (step, state.step(step));
+    let handle = step;
+    let step = state.step(step);
     if request.index >= step.size {
         let message =
             format!("task `{}` has {} indexes, starting at 0", state.task_spec(step).name, step.size);
         return Err(super::missing_from(state, ErrorCode::UnknownTask, message));
     }
     if state.task_spec(step).control().is_some() {
-        let (name, id) = (&state.task_spec(step).name, state.run(run).id);
+        let name = &state.task_spec(step).name;
+        let id = state.run(run).id;
         let message = format!("task `{name}` runs on no node, so it has no logs; see `berth run show {id}`");
         return Err(error_status(ErrorCode::UnknownTask, message));
     }

@@ -191,8 +191,8 @@ impl Operator for Api {
         request: Request<v1::SetMaintenanceRequest>,
     ) -> Result<Response<v1::SetMaintenanceReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let (key, duration) =
-            (parse_idempotency_key(&request.idempotency_key)?, request.duration_ms.map(Millis));
+        let key = parse_idempotency_key(&request.idempotency_key)?;
+        let duration = request.duration_ms.map(Millis);
         let (index, _) = admitted.write(key, Command::SetMaintenance { duration }).await?;
         if duration.is_some() {
             // Wait for the agents to be notified, because the operator may stop the servers as soon as this
@@ -325,8 +325,9 @@ impl Operator for Api {
         let disk = log.disk_space().alarm().map(str::to_owned);
         let restored = view.state.is_frozen().then(|| AWAITING_RESUME.to_owned());
         let auth_disabled = auth_disabled(server, &view.state);
-        let (state, known, file) =
-            (view.state.clone(), server.channels_in_specs.clone(), server.channels.clone());
+        let state = view.state.clone();
+        let known = server.channels_in_specs.clone();
+        let file = server.channels.clone();
         let channels =
             tokio::task::spawn_blocking(move || notifier::alarms(&state, &known, file.as_deref())).await;
         let channels =

@@ -24,7 +24,8 @@ pub(super) fn paginate<T, R: Message>(
     render: impl Fn(&T) -> R,
     token: impl Fn(&T) -> String,
 ) -> (Vec<R>, String) {
-    let (mut page, mut bytes) = (Vec::new(), 0);
+    let mut page = Vec::new();
+    let mut bytes = 0;
     for item in items {
         if page.len() == size {
             return (page, token(&item));
@@ -55,7 +56,8 @@ mod tests {
     #[test]
     fn pages_have_no_gaps_or_duplicates() {
         let all: Vec<u32> = (0..25).collect();
-        let (mut seen, mut token) = (Vec::new(), String::new());
+        let mut seen = Vec::new();
+        let mut token = String::new();
         loop {
             let from: u32 = token.parse().unwrap_or(0);
             let (page, next) =

@@ -288,7 +288,8 @@ fn indexes_from(
     token: &str,
 ) -> impl Iterator<Item = (StepHandle, u32)> {
     let (step, index) = token.split_once('/').unwrap_or_default();
-    let (first_step, first) = (StepHandle(step.parse().unwrap_or(0)), index.parse().unwrap_or(0));
+    let first_step = StepHandle(step.parse().unwrap_or(0));
+    let first = index.parse().unwrap_or(0);
     sizes.filter(move |(step, _)| *step >= first_step).flat_map(move |(step, size)| {
         let first = if step == first_step { first } else { 0 };
         let indexes = only.map_or(first..size, |only| first.max(only)..size.min(only.saturating_add(1)));

@@ -33,7 +33,8 @@ impl Services for Api {
     ) -> Result<Response<v1::ListServicesReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
-        let (state, selector) = (&view.state, list::parse_selector(&request.selector)?);
+        let state = &view.state;
+        let selector = list::parse_selector(&request.selector)?;
         let matching = list::jobs_from(state, admitted.scope(), &request.page_token)
             .filter(|job| state.job(*job).name.contains(&request.name_contains))
             .filter(|job| list::is_selected(state, selector.as_ref(), *job))
@@ -61,7 +62,8 @@ impl Services for Api {
         let replicas = request.replicas.ok_or_else(|| invalid("replicas", "missing"))?;
         // The state machine cannot evaluate schedules, because members may have different time zone data.
         let view = admitted.read(false).await?;
-        let (state, name) = (&view.state, &request.name);
+        let state = &view.state;
+        let name = &request.name;
         let now = admitted.server.log.clocks().cluster_time(state);
         let job = state.tenant_named(&request.tenant).and_then(|tenant| state.job_named(tenant, name));
         let minimum = job.and_then(|job| scheduled_minimum(state, &mut ScheduleCache::default(), job, now));

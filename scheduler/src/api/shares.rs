@@ -142,7 +142,8 @@ impl Exchange {
                 is_inline: true,
             });
         }
-        let (access, path) = (request.extensions().get::<Access>()?, request.uri().path());
+        let access = request.extensions().get::<Access>()?;
+        let path = request.uri().path();
         let is_inline = matches!(access.action(), Action::Serve | Action::JoinNode | Action::JoinServer);
         if access.caller().role == Role::Operator && (is_inline || path == SUBMIT) {
             return None;
@@ -177,7 +178,9 @@ impl Exchange {
         }
         let (head_sender, head) = oneshot::channel();
         let (sender, frames) = mpsc::channel(FRAMES_BUFFERED);
-        let (account, tasks, client) = (self.account.clone(), self.tasks.clone(), sender.clone());
+        let account = self.account.clone();
+        let tasks = self.tasks.clone();
+        let client = sender.clone();
         let respond = async move {
             let Ok(response) = codec::charged(self.account.decoding_charge(), inner.call(request)).await;
             drop((message, write));
@@ -253,7 +256,8 @@ async fn receive(
 ) -> Result<(Request<Body>, Option<Permit>), Status> {
     let is_unary = request.uri().path() != EXEC;
     let (parts, mut body) = request.into_parts();
-    let (mut received, mut permit) = (Vec::new(), None);
+    let mut received = Vec::new();
+    let mut permit = None;
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else { break };
         received.extend_from_slice(&data);

@@ -58,7 +58,8 @@ impl Tasks for Api {
             .await?;
         let exec = Exec { attempt, open: Some(open) };
         let inspection = admitted.inspection(&source, Purpose::Exec(exec)).await?;
-        let (to_node, stop) = (inspection.input.clone(), admitted.server.tasks.token());
+        let to_node = inspection.input.clone();
+        let stop = admitted.server.tasks.token();
         // Stops the input task when the client disconnects, even if the command is not reading its input.
         let (connected, disconnected) = oneshot::channel::<()>();
         let window = Arc::new(Semaphore::new(INPUT_WINDOW));

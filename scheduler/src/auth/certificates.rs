@@ -25,7 +25,8 @@ impl NodeCredential {
     pub(crate) fn of(certificate: &Certificate) -> Option<NodeCredential> {
         let Identity::Node(name) = &certificate.identity else { return None };
         let CertificateClaims { serial, binding } = stored::read(&certificate.claims).ok()?;
-        let (expires, authority) = (timestamp(certificate.expires), certificate.issuer.0);
+        let expires = timestamp(certificate.expires);
+        let authority = certificate.issuer.0;
         Some(NodeCredential {
             name: name.clone(),
             certificate: NodeCertificate { serial, expires, authority },

@@ -56,7 +56,8 @@ impl Grant {
         if !self.allows_writes() {
             return Err(detail(ErrorCode::Internal, "cannot write with a read-only grant"));
         }
-        let (actor, from) = (self.caller.subject.clone(), self.caller.from.clone());
+        let actor = self.caller.subject.clone();
+        let from = self.caller.from.clone();
         let origin = if self.caller.role == Role::Operator { Origin::Operator } else { self.caller.origin };
         log.write(deadlines, Request { key, actor, origin, command, from }).await
     }

@@ -50,7 +50,8 @@ mod tests {
     #[test]
     fn node_is_known_while_any_session_is_open() {
         let known = KnownAgents::default();
-        let (first, second) = (known.register("a"), known.register("a"));
+        let first = known.register("a");
+        let second = known.register("a");
         drop(first);
         assert!(known.contains("a"));
         drop(second);

@@ -129,7 +129,8 @@ where
         if let Ok(name) = user_name(user).parse() {
             request.headers_mut().insert(ACTOR_HEADER, name);
         }
-        let (upstream, mut inner) = (Arc::clone(&self.upstream), self.inner.clone());
+        let upstream = Arc::clone(&self.upstream);
+        let mut inner = self.inner.clone();
         Box::pin(async move {
             let Some(mut leader) = upstream.leader().await else { return inner.call(request).await };
             let response = async {

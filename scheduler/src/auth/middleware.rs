@@ -134,7 +134,8 @@ where
             if let Some(status) = Status::from_header_map(response.headers())
                 && matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied)
             {
-                let (method, reason) = (uri.path().trim_start_matches('/'), status.message());
+                let method = uri.path().trim_start_matches('/');
+                let reason = status.message();
                 guard.rejections.record(&Rejection { from: &from, caller: caller.as_ref(), method, reason });
             }
             Ok(response)
@@ -164,7 +165,8 @@ impl Guard {
             caller = self.identify_after_catch_up(&parts.headers, &peer).await;
             if caller == Err(AuthError::StaleState) {
                 // The response does not count as a rejection, but it does tell a guesser that the token is wrong.
-                let (method, reason) = (parts.uri.path().trim_start_matches('/'), "unknown token");
+                let method = parts.uri.path().trim_start_matches('/');
+                let reason = "unknown token";
                 self.rejections.record(&Rejection { from: &from, caller: None, method, reason });
             }
         }

@@ -124,7 +124,8 @@ impl Tallies {
         };
         let tally = self.0.entry(self.key_for(&sender)).or_default();
         tally.count += 1;
-        let (method, reason) = (sanitize(rejection.method), sanitize(rejection.reason));
+        let method = sanitize(rejection.method);
+        let reason = sanitize(rejection.reason);
         tally.latest = Some(Sample { sender, method, reason });
     }
 
@@ -177,7 +178,8 @@ impl Report {
 
     fn log(&self) {
         let Sample { sender: Sender { subject, from, .. }, method, reason } = &self.latest;
-        let (count, includes_others) = (self.count, self.is_shared);
+        let count = self.count;
+        let includes_others = self.is_shared;
         tracing::warn!(from, caller = subject, method, reason, count, includes_others, "{}", self.action());
     }
 
@@ -216,7 +218,8 @@ mod tests {
 
     #[test]
     fn reports_first_rejection_at_once_and_then_summarizes() {
-        let (mut tallies, now) = (Tallies::default(), Instant::now());
+        let mut tallies = Tallies::default();
+        let now = Instant::now();
         add(&mut tallies, None, "10.0.0.1");
         let first = tallies.take_due(now);
         assert_eq!(first[0].latest.reason, "a ".repeat(TEXT_CHARS_MAX / 2));

@@ -50,7 +50,8 @@ mod tests {
         headers.insert(RELAYED_HEADER, "10.9.9.9".parse().unwrap());
         let own = nix::unistd::geteuid().as_raw();
         let remote_peer = |who: Option<Identity>| {
-            let (issuer, expires) = (Fingerprint(0), std::time::SystemTime::UNIX_EPOCH);
+            let issuer = Fingerprint(0);
+            let expires = std::time::SystemTime::UNIX_EPOCH;
             let certificate =
                 who.map(|identity| Certificate { identity, issuer, expires, claims: Vec::new() });
             Peer::Remote(PeerInfo { address: "10.0.0.1:7".parse().ok(), certificate, encrypted: true })

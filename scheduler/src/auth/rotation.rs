@@ -98,7 +98,8 @@ impl KeyringReplica {
     }
 
     async fn exchange(&self, log: &Log, offered: Bytes) -> Vec<Result<(MemberId, Keyring), Error>> {
-        let (own, offered) = (log.node().identity().member, &offered);
+        let own = log.node().identity().member;
+        let offered = &offered;
         let others = log.members().into_iter().filter(|member| *member != own);
         join_all(others.map(|member| self.exchange_with(log, member, offered))).await
     }

@@ -302,7 +302,8 @@ mod tests {
 
     #[test]
     fn one_address_cannot_use_up_the_calls_to_the_provider() {
-        let (calls, now) = (Calls::default(), Instant::now());
+        let calls = Calls::default();
+        let now = Instant::now();
         let mut held: Vec<_> = (0..CALLS_MAX).filter_map(|_| calls.try_acquire("10.0.0.1", now)).collect();
         assert_eq!(held.len(), CALLS_PER_NETWORK_MAX);
         assert!(calls.try_acquire("10.0.0.2", now).is_some());
@@ -312,7 +313,8 @@ mod tests {
 
     #[test]
     fn addresses_of_one_ipv6_network_share_their_limits() {
-        let (calls, now) = (Calls::default(), Instant::now());
+        let calls = Calls::default();
+        let now = Instant::now();
         let call = |host: u32| calls.try_acquire(&format!("2001:db8::{host:x}"), now);
         let held: Vec<_> = (0..100).filter_map(call).collect();
         assert_eq!(held.len(), CALLS_PER_NETWORK_MAX);

@@ -143,7 +143,8 @@ impl Vault {
             };
             value(name).ok_or_else(missing)
         };
-        let (mut values, mut bytes) = (BTreeMap::new(), 0);
+        let mut values = BTreeMap::new();
+        let mut bytes = 0;
         for name in names {
             bytes += match values.entry(name) {
                 Entry::Occupied(known) => String::len(known.get()),
@@ -462,7 +463,8 @@ mod tests {
         let text = b"password=geheim, gehe und geheimgeheim\nxyz";
         for size in 1..text.len() {
             let mut mask = Mask::new(["geheim\nxyz!".to_owned(), "a".to_owned()].into_iter());
-            let (mut emitted, mut offset) = (Vec::new(), 0);
+            let mut emitted = Vec::new();
+            let mut offset = 0;
             for piece in text.chunks(size) {
                 let (before, part) = mask.push(piece);
                 assert_eq!(offset - before, emitted.len(), "parts must be contiguous");

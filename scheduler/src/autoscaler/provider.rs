@@ -49,7 +49,8 @@ impl Provider {
     }
 
     fn read(file: &Path, name: &str) -> Result<Provider, String> {
-        let (sections, path) = (notifier::read_sections(file)?, file.display());
+        let sections = notifier::read_sections(file)?;
+        let path = file.display();
         let section = sections.get(name).and_then(Value::as_table);
         let section =
             section.ok_or_else(|| format!("{path} has no provider `{name}`; add a section `[{name}]`"))?;

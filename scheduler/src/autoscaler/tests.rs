@@ -35,13 +35,15 @@ async fn command_reports_off_only_on_success_with_last_line_off() {
 #[tokio::test]
 async fn webhook_call_is_signed_and_must_report_off() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (address, secret) = (listener.local_addr().unwrap(), "A".repeat(32));
+    let address = listener.local_addr().unwrap();
+    let secret = "A".repeat(32);
     let section =
         format!("kind = 'webhook'\nurl = 'http://{address}/'\nprivate = true\nsecret = 'whsec_{secret}'");
     for (status, body, expected) in [(202, "", Some(Accepted)), (200, "off\n", Some(Off)), (404, "off", None)]
     {
         let receiver = async {
-            let (mut stream, mut request) = (listener.accept().await.unwrap().0, Vec::new());
+            let mut stream = listener.accept().await.unwrap().0;
+            let mut request = Vec::new();
             while !request.ends_with(b"}}") {
                 assert!(stream.read_buf(&mut request).await.unwrap() > 0);
             }
@@ -61,7 +63,8 @@ async fn webhook_call_is_signed_and_must_report_off() {
 
 #[test]
 fn instance_has_one_call_at_a_time_with_backoff() {
-    let (mut calls, start) = (Calls::default(), Instant::now());
+    let mut calls = Calls::default();
+    let start = Instant::now();
     let mut attempts = Vec::new();
     for second in 0..50 {
         let now = start + Duration::from_secs(second);

@@ -255,7 +255,9 @@ mod tests {
     #[test]
     fn batch_keeps_the_order_of_parts_and_results() {
         let dir = tempfile::tempdir().unwrap();
-        let (disk, mut blobs, mut parts) = (Disk::new(dir.path()), Vec::new(), Vec::new());
+        let disk = Disk::new(dir.path());
+        let mut blobs = Vec::new();
+        let mut parts = Vec::new();
         for byte in 0..20u8 {
             let blob = Blob::of(&[byte, byte]);
             blobs.push(blob);
@@ -267,7 +269,8 @@ mod tests {
 
     #[test]
     fn blob_appears_only_when_it_is_complete_and_correct() {
-        let (dir, blob) = (tempfile::tempdir().unwrap(), Blob::of(b"abcdef"));
+        let dir = tempfile::tempdir().unwrap();
+        let blob = Blob::of(b"abcdef");
         let disk = Disk::new(dir.path());
         assert!(!disk.write(TENANT, blob, 3, b"def").unwrap(), "the first part is missing");
         assert!(disk.write(TENANT, blob, 0, b"xyz").unwrap());

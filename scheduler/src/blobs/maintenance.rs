@@ -94,7 +94,9 @@ impl Maintenance {
         let version = || (log.latest().state.tables().blobs().hash(), replica.corrupt.get());
         let mut has_warned = false;
         loop {
-            let (scanned, started, store) = (version(), Instant::now(), self.store.clone());
+            let scanned = version();
+            let started = Instant::now();
+            let store = self.store.clone();
             let view = log.latest();
             let position = (view.applied.index, view.state.tables().blobs().hash());
             let Ok(missing) = spawn_blocking(move || scan(&store, &view)).await else { return };

@@ -61,7 +61,8 @@ impl Replica {
         if self.log.disk_space() != DiskSpace::Enough {
             return Err(Error::DiskFull);
         }
-        let (view, mut batch) = (self.log.latest(), Vec::new());
+        let view = self.log.latest();
+        let mut batch = Vec::new();
         for (range, part) in convert::ranges_of_parts(&parts)?.into_iter().zip(parts) {
             let record = view.state.tables().blobs().get(&(tenant, range.digest));
             let record = record.filter(|record| range.end() <= record.size);

@@ -157,7 +157,8 @@ fn single_peer_needs_state_time_to_override_slow_clock() {
 
 #[test]
 fn jump_of_all_clocks_at_once_is_ignored() {
-    let (mut clock, mut peer) = (standalone(), standalone());
+    let mut clock = standalone();
+    let mut peer = standalone();
     for boot in [1_000, 2_000, 20_000] {
         let now = at(boot, 24 * TWO_HOURS);
         let reported = peer.calibrate(now, STATE).steady_wall(now);
@@ -199,7 +200,8 @@ fn reset_takes_effect_before_the_next_calibration() {
 
 #[test]
 fn reset_accepts_a_jump() {
-    let (mut clock, now) = (standalone(), at(1_000, TWO_HOURS));
+    let mut clock = standalone();
+    let now = at(1_000, TWO_HOURS);
     assert!(clock.calibrate(now, STATE).read(now).skew.is_some());
     assert_eq!(clock.calibrate(now, state(now)).read(now), Reading { time: now.wall, skew: None });
 }

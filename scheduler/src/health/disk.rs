@@ -74,7 +74,8 @@ impl DiskMonitor {
         if before == now {
             return;
         }
-        let (dir, free_mib) = (self.dir.display(), free >> 20);
+        let dir = self.dir.display();
+        let free_mib = free >> 20;
         match now.alarm() {
             None => tracing::info!(%dir, free_mib, "disk space has recovered"),
             Some(alarm) if now == DiskSpace::Low => tracing::warn!(%dir, free_mib, "{alarm}"),

@@ -89,7 +89,8 @@ pub(super) fn assignment_for(state: &State, handle: AttemptHandle) -> Option<age
 /// the task needs them, which can happen if the agent was downgraded after placement. The agent then rejects
 /// the assignment and reports why.
 fn level_for(state: &State, attempt: &Attempt) -> u32 {
-    let (cluster, agent) = (state.tables().header.feature_level, state.node(attempt.node).facts.level());
+    let cluster = state.tables().header.feature_level;
+    let agent = state.node(attempt.node).facts.level();
     if agent >= cluster {
         return cluster;
     }

@@ -129,7 +129,8 @@ mod tests {
     }
 
     fn check_isolation(tenants: Vec<TenantInTree>) {
-        let (mut state, mut calendar) = (State::new(), SharedCalendar::default());
+        let mut state = State::new();
+        let mut calendar = SharedCalendar::default();
         simulate(&mut state, Command::ApplyTenants { tenants, force: false }, Timestamp(1));
         let every = |seconds| Pattern::Every(Millis::from_secs(seconds));
         let mut supports = |tenant, now, when: &Recurrence| {

@@ -113,12 +113,14 @@ mod tests {
     #[test]
     fn proposes_only_changes_of_own_attempts_at_a_bounded_rate() {
         let mut cluster = Cluster::new();
-        let (own, other) = (cluster.node("n1"), cluster.node("n2"));
+        let own = cluster.node("n1");
+        let other = cluster.node("n2");
         cluster.execute(submit(fixtures::service("web", 1), None));
         cluster.advance_all();
         let (&(_, run), _) = cluster.state.tables().service_instances().iter().next().unwrap();
         let attempt = cluster.place(cluster.task(run, 0, 0), own).unwrap();
-        let (mut reports, mut now) = (HealthReports::default(), 0);
+        let mut reports = HealthReports::default();
+        let mut now = 0;
         // Sends a report every millisecond for a second, and returns the number of log entries.
         let mut entries = |node, message: fn(u64) -> String| {
             let proposals = (0..1_000).filter_map(|_| {

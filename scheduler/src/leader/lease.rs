@@ -64,7 +64,8 @@ impl Leases {
 
     /// Renews the lease of a node. Ignores a late message from an older registration of the node.
     pub(super) fn renew(&mut self, node: NodeHandle, epoch: NodeEpoch, now: Millis) {
-        let (duration, lease) = (self.config.lease, Lease { epoch, until: now, contacted: true });
+        let duration = self.config.lease;
+        let lease = Lease { epoch, until: now, contacted: true };
         let lease = self.granted.entry(node).or_insert(lease);
         if lease.epoch > epoch {
             return;

@@ -191,7 +191,8 @@ impl Runner {
 
     /// Waits until `term` ends or the server stops.
     fn wait_for_end(&self, term: u64) -> impl Future<Output = ()> + use<> {
-        let (stop, mut status) = (self.tasks.token(), self.log.node().status());
+        let stop = self.tasks.token();
+        let mut status = self.log.node().status();
         async move {
             tokio::select! {
                 () = stop.cancelled() => {}
@@ -324,7 +325,8 @@ impl Runner {
 /// the next leader starts over.
 pub(crate) async fn run_while_leader<F: Future>(log: &Log, work: impl Fn(u64) -> F) {
     loop {
-        let (term, mut status) = (wait_for_leadership(log).await, log.node().status());
+        let term = wait_for_leadership(log).await;
+        let mut status = log.node().status();
         tokio::select! {
             _ = status.wait_for(|status| status.leader_ready_term != Some(term)) => {}
             _ = work(term) => {}

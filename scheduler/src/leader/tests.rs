@@ -243,7 +243,9 @@ fn idle_node_in_large_cluster_gets_longer_lease() {
 
     cluster.hello(1, |_| {});
     let spec = Some(Arc::new(fixtures::test_job("one", vec![test_task("work", &[])])));
-    let (tenant, job, start) = ("default".into(), "one".into(), Some(RequestId(1)));
+    let tenant = "default".into();
+    let job = "one".into();
+    let start = Some(RequestId(1));
     cluster.apply_now(Command::Submit(Submit { tenant, job, spec, start, ..Submit::default() }));
     cluster.handle(Input::View(Arc::new(cluster.view.clone())));
     assert_eq!(heartbeat(&mut cluster), 0, "the node has an attempt");
@@ -410,7 +412,8 @@ fn a_job(
         RuntimeOptions { timeout: None, stop_grace: Millis(0), network: None, stop: Default::default() };
     let task = TaskSpec { runtime: handling, on_disconnect, resources: [].into(), ..test_task("tick", &[]) };
     let spec = JobSpec { schedule, ..fixtures::test_job(name, vec![task]) };
-    let (tenant, job) = (spec.tenant.clone(), spec.name.clone());
+    let tenant = spec.tenant.clone();
+    let job = spec.name.clone();
     Command::Submit(Submit { tenant, job, spec: Some(Arc::new(spec)), start, ..Submit::default() })
 }
 

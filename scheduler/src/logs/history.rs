@@ -46,7 +46,9 @@ pub(super) async fn run(log: Log, own: SegmentSource, writer: WriterHandle, vaul
             written = None;
             continue;
         }
-        let (view, catalog, vault) = (log.latest(), own.catalog(), vault.clone());
+        let view = log.latest();
+        let catalog = own.catalog();
+        let vault = vault.clone();
         let known = written.replace(view.applied.index);
         if known == written {
             continue;
@@ -205,7 +207,8 @@ fn from_attempt_result(state: &State, handle: AttemptHandle, vault: Option<&Vaul
     let AttemptState::Ended { reason, .. } = &attempt.state else { return None };
     let task = tables.tasks().get(attempt.task).filter(|_| !reason.is_success())?;
     let step = tables.steps().get(task.step)?;
-    let (mut entry, spec) = (HistoryLine::of_run(state, step.run)?, state.task_spec(step));
+    let mut entry = HistoryLine::of_run(state, step.run)?;
+    let spec = state.task_spec(step);
     entry.source = Source {
         task: spec.name.clone(),
         index: (spec.count != Count::Single).then_some(task.index),

@@ -92,7 +92,8 @@ impl Intake {
         now: Timestamp,
     ) -> Result<LogBatchReceipt, Status> {
         let _permit = self.permits.acquire().await;
-        let (intake, mut buckets) = (Arc::clone(self), Arc::clone(&self.buckets).lock_owned().await);
+        let intake = Arc::clone(self);
+        let mut buckets = Arc::clone(&self.buckets).lock_owned().await;
         let decode = move || intake.decode(&state, &log_batch, &mut buckets, now);
         let decoded = tokio::task::spawn_blocking(decode).await.map_err(std::io::Error::from)?;
         let (shares, mut parts) =
@@ -119,8 +120,9 @@ impl Intake {
         let encoded = zstd::bulk::decompress(&log_batch.parts, MESSAGE_BYTES_MAX).ok()?;
         let LogParts { parts } = codec::decode(encoded.into()).ok()?;
         let mut receipts = vec![PartReceipt::default(); parts.len()];
-        let (mut shares, mut masks, mut throttled_tenants) =
-            (BTreeMap::<String, TenantParts>::new(), BTreeMap::<RunHandle, Mask>::new(), BTreeSet::new());
+        let mut shares = BTreeMap::<String, TenantParts>::new();
+        let mut masks = BTreeMap::<RunHandle, Mask>::new();
+        let mut throttled_tenants = BTreeSet::new();
         for (position, part) in parts.iter().enumerate() {
             let instant = Instant::now();
             let can_mask =
@@ -177,9 +179,11 @@ fn split_into_pieces(
     source: &Source,
     clamp_time: impl Fn(u64) -> u64,
 ) -> Vec<Fragment> {
-    let (mut pieces, mut start) = (Vec::new(), 0);
+    let mut pieces = Vec::new();
+    let mut start = 0;
     while start < text.len() || (pieces.is_empty() && part.last) {
-        let (offset, rest) = (start as u64, &text[start..]);
+        let offset = start as u64;
+        let rest = &text[start..];
         let written_ms = part.written_ms.range(..=offset).next_back().map_or(u64::MAX, |(_, ms)| *ms);
         let later = part.written_ms.range(offset + 1..).find(|(_, ms)| **ms != written_ms);
         let length = piece_length(rest, later.and_then(|(at, _)| usize::try_from(at - offset).ok()));

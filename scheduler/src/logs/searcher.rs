@@ -80,7 +80,8 @@ impl Searcher {
     }
 
     fn supervise(&self) {
-        let (mut index, catalog) = (self.index.blocking_lock(), self.segments.catalog());
+        let mut index = self.index.blocking_lock();
+        let catalog = self.segments.catalog();
         // Once an index exists, keep the indexing process running so that it removes deleted segments from
         // the index.
         let is_needed =

@@ -121,7 +121,8 @@ impl Channels<'_> {
     /// # Errors
     /// Fails if its section is missing or invalid.
     pub(super) fn get(&self, name: &str) -> Result<Channel, Error> {
-        let (path, name) = (self.path, name.to_owned());
+        let path = self.path;
+        let name = name.to_owned();
         match self.sections.get(&name).map(parse_channel) {
             None => Err(Error::Unknown { path: path.to_owned(), name }),
             Some(Err(reason)) => Err(Error::Invalid { path: path.to_owned(), name, reason }),

@@ -120,7 +120,8 @@ impl Email {
             Encryption::StartTls => (None, Some(self.tls_parameters().await?)),
             Encryption::Never => (None, None),
         };
-        let (name, timeout) = (ClientId::default(), Some(CONNECT_TIMEOUT));
+        let name = ClientId::default();
+        let timeout = Some(CONNECT_TIMEOUT);
         let mut server =
             AsyncSmtpConnection::connect_tokio1(&addresses[..], timeout, &name, always, None).await?;
         if let Some(tls_parameters) = start {

@@ -95,7 +95,8 @@ impl Message<'_> {
     /// Returns suggested commands to investigate and, for a failed run, to retry it.
     pub(super) fn commands(&self) -> Vec<String> {
         if is_about_service(&self.notification.event) {
-            let (subject, event) = (self.subject(), &self.notification.event);
+            let subject = self.subject();
+            let event = &self.notification.event;
             let mut commands = vec![format!("berth service show {subject}")];
             commands.extend(event.run().map(|run| format!("berth logs {run}")));
             if let NotificationEvent::UpdateFailed { reverted: false, version: 2.., .. } = event {
@@ -106,7 +107,8 @@ impl Message<'_> {
         let Some(run) = self.notification.event.run() else {
             return match &self.notification.event {
                 NotificationEvent::NeverStarted { logical_date, .. } => {
-                    let (subject, logical_date) = (self.subject(), logical_date.rfc3339());
+                    let subject = self.subject();
+                    let logical_date = logical_date.rfc3339();
                     vec![
                         format!("berth job history {subject}"),
                         format!("berth job run {subject} --as-of {logical_date}"),

@@ -22,7 +22,8 @@ impl SignedContent<'_> {
     /// or raw text.
     pub(crate) fn verify(self, secret: &str, header: &str) -> bool {
         let decoded = decode_secret(secret.trim());
-        let (key, bytes) = (key(decoded.as_deref().unwrap_or(secret.trim().as_bytes())), self.bytes());
+        let key = key(decoded.as_deref().unwrap_or(secret.trim().as_bytes()));
+        let bytes = self.bytes();
         let signatures =
             header.split(' ').take(8).filter_map(|one| STANDARD.decode(one.strip_prefix("v1,")?).ok());
         signatures.into_iter().any(|signature| hmac::verify(&key, &bytes, &signature).is_ok())

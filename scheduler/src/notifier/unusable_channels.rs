@@ -24,7 +24,8 @@ impl ChannelsInSpecs {
     /// Returns the channels that specs reference, rescanning the specs only if they have changed. The result
     /// may include channels used only by older job versions.
     fn of(&self, state: &State) -> BTreeSet<String> {
-        let (specs, known) = (state.tables().specs(), self.0.load_full());
+        let specs = state.tables().specs();
+        let known = self.0.load_full();
         if known.0 == specs.hash().sum() {
             return known.1.clone();
         }
@@ -133,10 +134,12 @@ mod tests {
     fn register(state: &mut State, channel: &str) {
         let notify = Some(vec![Notify::always(channel)]);
         let spec = JobSpec { notify, ..test_job("nightly", vec![test_task("a", &[])]) };
-        let (tenant, job) = (spec.tenant.clone(), spec.name.clone());
+        let tenant = spec.tenant.clone();
+        let job = spec.name.clone();
         let submit = Submit { tenant, job, spec: Some(Arc::new(spec)), ..Submit::default() };
         let command = Command::Submit(submit);
-        let (actor, from) = ("ann".to_owned(), String::new());
+        let actor = "ann".to_owned();
+        let from = String::new();
         let request = Request { key: None, actor, origin: Origin::Client, command, from };
         let envelope = request.into_envelope(state, 1, Timestamp(1));
         apply(state, EntryId { term: 1, index: 1 }, envelope);
@@ -146,7 +149,8 @@ mod tests {
     fn reports_missing_channel_while_a_job_uses_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("channels.toml");
-        let (mut state, known) = (State::new(), ChannelsInSpecs::default());
+        let mut state = State::new();
+        let known = ChannelsInSpecs::default();
         assert_eq!(alarms(&state, &known, None), [""; 0], "no file is needed");
         assert!(alarms(&state, &known, Some(&path))[0].contains("cannot read"));
         fs::write(&path, "[ops]\nkind = \"webhook\"\nurl = \"https://example.org\"\n").unwrap();

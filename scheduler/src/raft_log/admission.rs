@@ -73,7 +73,8 @@ pub(crate) fn check_start(state: &State, tenant: &str, job: &str) -> Option<Erro
 }
 
 fn missing_object_error(violation: FieldViolation) -> ErrorDetail {
-    let (code, message) = (violation.code.clone(), violation.message.clone());
+    let code = violation.code.clone();
+    let message = violation.message.clone();
     ErrorDetail { code, violations: vec![violation], ..detail(ErrorCode::Invalid, message) }
 }
 
@@ -102,7 +103,8 @@ fn missing_secret(state: &State, owner: &str, spec: &JobSpec) -> Option<FieldVio
 pub(crate) fn check_schedule(spec: &JobSpec) -> Option<ErrorDetail> {
     let errors = schedule::errors(spec);
     let first = errors.first()?;
-    let (code, message) = (first.code.clone(), format!("{}: {}", first.path, first.message));
+    let code = first.code.clone();
+    let message = format!("{}: {}", first.path, first.message);
     Some(ErrorDetail { code, violations: errors, ..detail(ErrorCode::Invalid, message) })
 }
 
@@ -129,7 +131,8 @@ pub(crate) fn check_spec(state: &State, spec: &JobSpec) -> Option<ErrorDetail> {
 /// Reports a task that needs a permission that no node's policy grants.
 fn forbidden(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
     let (index, permission) = explain::find_forbidden(state, spec)?;
-    let (task, line) = (&spec.tasks[usize::from(index)].name, permission.policy_line(&spec.tenant));
+    let task = &spec.tasks[usize::from(index)].name;
+    let line = permission.policy_line(&spec.tenant);
     let field = match permission.key {
         Permission::HOST_NETWORK => "network",
         Permission::STATIC_PORTS => "docker.ports",

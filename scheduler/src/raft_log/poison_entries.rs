@@ -76,7 +76,8 @@ impl Log {
     /// Proposes `ConfirmSkip` for each recently skipped entry in this member's state, until the server stops. Every
     /// member does so, because each confirmation makes all of them compare their states again.
     pub(crate) async fn confirm_skipped_entries(self) {
-        let (mut views, mut confirmed) = (self.views(), BTreeSet::new());
+        let mut views = self.views();
+        let mut confirmed = BTreeSet::new();
         loop {
             match self.next_unconfirmed(&confirmed) {
                 Some(index) if self.confirm_skip(index).await => drop(confirmed.insert(index)),

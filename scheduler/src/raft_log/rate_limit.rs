@@ -212,7 +212,8 @@ mod tests {
         let tenants = vec![TenantInTree::new("top"), child("a"), child("b"), TenantInTree::new("good")];
         let mut state = State::new();
         simulate(&mut state, Command::ApplyTenants { tenants, force: false }, Timestamp(1));
-        let (limiter, now) = (RateLimiter::new(RateLimit { per_second: 10, burst: 3 }), Instant::now());
+        let limiter = RateLimiter::new(RateLimit { per_second: 10, burst: 3 });
+        let now = Instant::now();
         let admits = |name| limiter.admit(&state, state.tenant_named(name), &Command::Advance, now).is_ok();
         assert_eq!(["a", "a", "a", "b", "top", "good"].map(admits), [true, true, false, true, false, true]);
     }
@@ -231,7 +232,9 @@ mod tests {
 
     #[test]
     fn large_writes_count_by_their_size() {
-        let (state, limiter, now) = (State::new(), RateLimiter::new(RateLimit::default()), Instant::now());
+        let state = State::new();
+        let limiter = RateLimiter::new(RateLimit::default());
+        let now = Instant::now();
         let large = Command::DeleteTenant { name: "x".repeat(1 << 20) };
         let admits = |_: &u32| limiter.admit(&state, Some(TenantHandle(0)), &large, now).is_ok();
         assert_eq!((0..1_000).take_while(admits).count(), 128);
@@ -239,7 +242,8 @@ mod tests {
 
     #[test]
     fn kv_calls_are_limited_by_service_tenant_and_size() {
-        let (limiter, now) = (RateLimiter::new(RateLimit::default()), Instant::now());
+        let limiter = RateLimiter::new(RateLimit::default());
+        let now = Instant::now();
         let burst = |tenant, job, call, bytes| {
             (0..)
                 .take_while(|_| limiter.admit_kv(tenant, tenant, JobHandle(job), call, bytes, now).is_ok())
@@ -253,7 +257,8 @@ mod tests {
 
     #[test]
     fn limits_each_tenant_independently() {
-        let (limiter, now) = (RateLimiter::new(RateLimit { per_second: 10, burst: 3 }), Instant::now());
+        let limiter = RateLimiter::new(RateLimit { per_second: 10, burst: 3 });
+        let now = Instant::now();
         for _ in 0..3 {
             assert_eq!(limiter.count([write(ONE, &limiter)], now), Ok(()));
         }
@@ -270,7 +275,8 @@ mod tests {
 
     #[test]
     fn idle_time_restores_at_most_the_burst() {
-        let (limiter, now) = (RateLimiter::new(RateLimit { per_second: 10, burst: 3 }), Instant::now());
+        let limiter = RateLimiter::new(RateLimit { per_second: 10, burst: 3 });
+        let now = Instant::now();
         assert_eq!(limiter.count([write(ONE, &limiter)], now), Ok(()));
         let later = now + Duration::from_secs(3600);
         let accepted = (0..100).filter(|_| limiter.count([write(ONE, &limiter)], later).is_ok()).count();
@@ -279,11 +285,13 @@ mod tests {
 
     #[test]
     fn flood_blocks_neither_revocations_nor_records_of_rejections() {
-        let (state, now) = (State::new(), Instant::now());
+        let state = State::new();
+        let now = Instant::now();
         let limiter = RateLimiter::new(RateLimit { per_second: 1, burst: 1 });
         let admits = |command: &Command| limiter.admit(&state, Some(TenantHandle(0)), command, now).is_ok();
         let record = |kind| Command::RecordAudit(AuditEvent { kind, ..AuditEvent::default() });
-        let (work, rejection) = (record(AuditEventKind::Work), record(AuditEventKind::Rejection));
+        let work = record(AuditEventKind::Work);
+        let rejection = record(AuditEventKind::Rejection);
         let revoke = Command::RevokeToken { tenant: "a".into(), name: "a".into(), keep_created: false };
         assert_eq!(
             [&work, &work, &rejection, &revoke, &revoke].map(admits),

@@ -126,7 +126,8 @@ mod tests {
     #[test]
     fn late_attempt_is_capped_by_request_deadline() {
         let request = Deadlines::from_now();
-        let (late, early) = (Deadlines::for_attempt(), request.response);
+        let late = Deadlines::for_attempt();
+        let early = request.response;
         assert!(late.response < early, "one attempt has less time than the request");
         let last = Deadlines { leader: early, response: early + ATTEMPT_TIMEOUT }.within(request);
         assert_eq!((last.leader, last.response), (request.leader, request.response));

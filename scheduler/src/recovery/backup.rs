@@ -213,7 +213,8 @@ impl Source {
         stale_ok: bool,
         send: impl FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (node, runtime) = (self.log.node(), Handle::current());
+        let node = self.log.node();
+        let runtime = Handle::current();
         let members = node.status().borrow().membership.clone();
         let metadata = Metadata::new(node.identity(), view.applied, &members, self.keys.as_deref());
         let fetch = |key| runtime.block_on(self.stop.run_until_cancelled(self.blobs.open_verified(key)));
@@ -231,7 +232,8 @@ impl Source {
 /// Reads the rest of a backup, after the state.
 fn read_blobs(file: &mut impl Read, extract_to: Option<&Disk>) -> Result<BTreeSet<BlobKey>, Error> {
     let mut next = || read_frame(file).map_err(corrupt)?.ok_or_else(|| corrupt("its blobs are incomplete"));
-    let (mut blobs, mut tenants) = (BTreeSet::new(), BTreeSet::new());
+    let mut blobs = BTreeSet::new();
+    let mut tenants = BTreeSet::new();
     while let Some(header) = Some(next()?).filter(|header| !header.is_empty()) {
         let (tenant, blob): (TenantHandle, Blob) = stored::read(&header).map_err(corrupt)?;
         if let Some(disk) = extract_to {
@@ -294,7 +296,9 @@ mod tests {
 
     #[test]
     fn extraction_replaces_a_corrupt_copy() {
-        let (dir, tenant, blob) = (tempfile::tempdir().unwrap(), TenantHandle(1), Blob::of(b"content"));
+        let dir = tempfile::tempdir().unwrap();
+        let tenant = TenantHandle(1);
+        let blob = Blob::of(b"content");
         let disk = Disk::new(dir.path());
         assert!(disk.write(tenant, blob, 0, b"content").unwrap());
         let path = dir.path().join(format!("blobs/{tenant}/{}", blob.digest));

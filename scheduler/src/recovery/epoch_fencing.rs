@@ -42,8 +42,8 @@ pub(crate) fn watch(
     data_dir: &Path,
     last_seen: watch::Sender<Instant>,
 ) {
-    let (former, stop) =
-        (fs::read_to_string(data_dir.join(FORMER_SERVERS_FILE)).unwrap_or_default(), tasks.token());
+    let former = fs::read_to_string(data_dir.join(FORMER_SERVERS_FILE)).unwrap_or_default();
+    let stop = tasks.token();
     if let Some(signed_epoch) = keys.signed_epoch().filter(|_| !former.is_empty()).map(ToString::to_string) {
         let stop = stop.clone();
         tasks.spawn("announce", OnFailure::Log, async move {

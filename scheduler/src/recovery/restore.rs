@@ -91,7 +91,8 @@ impl Plan {
         trial: bool,
     ) -> Result<Plan, Error> {
         let dir = DataDir::open(data_dir)?;
-        let (own_keys, is_retry) = (dir.join(KEYS), dir.join(UNFINISHED).exists());
+        let own_keys = dir.join(KEYS);
+        let is_retry = dir.join(UNFINISHED).exists();
         // Never overwrite existing keys with different ones, because they may be the only remaining copy.
         let own = Credentials::open(&own_keys)?.filter(|_| !is_retry);
         let matches_backup = |keys: &Credentials| backup.metadata.is_covered_by(keys);
@@ -114,7 +115,8 @@ impl Plan {
     /// # Errors
     /// Fails if the server is running or has no trustworthy state.
     pub fn recover(data_dir: &Path, even_if_fenced: bool) -> Result<Plan, Error> {
-        let (unfinished, no_state) = (data_dir.join(UNFINISHED), || Error::NoState(data_dir.to_owned()));
+        let unfinished = data_dir.join(UNFINISHED);
+        let no_state = || Error::NoState(data_dir.to_owned());
         if !has_log(data_dir) && !unfinished.exists() {
             return Err(no_state());
         }
@@ -200,7 +202,8 @@ impl Plan {
     /// Marks the directory as having an unfinished restore, and archives its Raft log. Returns the log's new
     /// location.
     fn archive_old_state(&self, epoch: u64) -> Result<PathBuf, Error> {
-        let (unfinished, before) = (self.dir.join(UNFINISHED), self.dir.join(format!("before-{epoch}")));
+        let unfinished = self.dir.join(UNFINISHED);
+        let before = self.dir.join(format!("before-{epoch}"));
         // The blobs are already in the directory.
         let mut bytes = Vec::new();
         self.backup
@@ -211,7 +214,8 @@ impl Plan {
         // Archive the existing keys too. After an interrupted restore, they may differ from the new ones and
         // be the only remaining copy.
         for key in fs::read_dir(self.dir.join(KEYS)).into_iter().flatten().flatten() {
-            let (from, to) = (key.path(), before.join(KEYS).join(key.file_name()));
+            let from = key.path();
+            let to = before.join(KEYS).join(key.file_name());
             if from.is_file() && !to.exists() {
                 fs::read(&from)
                     .and_then(|bytes| write_private_file(&to, &bytes))

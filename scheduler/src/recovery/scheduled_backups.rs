@@ -174,7 +174,9 @@ impl ScheduledBackups {
         }
         let as_of = log.clocks().cluster_time(&log.latest().state);
         let view = log.read(false).await.map_err(|error| Error::Log(error.message))?;
-        let (config, source, dir) = (self.config.clone(), self.source.clone(), self.staging.clone());
+        let config = self.config.clone();
+        let source = self.source.clone();
+        let dir = self.staging.clone();
         let staged = spawn_blocking(move || stage(&config, &source, &view, &dir)).await;
         let warning = staged.map_err(io::Error::other)??;
         let summary = self.transfer(as_of).await?;

@@ -91,9 +91,11 @@ fn disagrees_with_peers(log: &Log) -> bool {
 
 /// Reissues the server's certificate before it expires, and whenever it is not yet valid.
 pub(super) async fn renew(keys: Arc<Credentials>, log: Log, metrics: Metrics) {
-    let (mut changes, mut is_failing) = (keys.live(), false);
+    let mut changes = keys.live();
+    let mut is_failing = false;
     loop {
-        let (renewing, is_skewed) = (Arc::clone(&keys), disagrees_with_peers(&log));
+        let renewing = Arc::clone(&keys);
+        let is_skewed = disagrees_with_peers(&log);
         let renew = move || if is_skewed { Ok(false) } else { renewing.renew_server() };
         let Ok(renewed) = tokio::task::spawn_blocking(renew).await else { return };
         match &renewed {

@@ -42,7 +42,8 @@ pub fn check_transition(before: &State, after: &State) -> Check {
 fn index_matches_tables(state: &State) -> Check {
     let rebuilt = State::from_tables(state.tables.clone());
     ensure("the index matches the tables", rebuilt.index == state.index, || {
-        let (is, expected) = (format!("{:#?}", state.index), format!("{:#?}", rebuilt.index));
+        let is = format!("{:#?}", state.index);
+        let expected = format!("{:#?}", rebuilt.index);
         let differs = is.lines().zip(expected.lines()).find(|(is, expected)| is != expected);
         format!("(actual, expected): {differs:?}")
     })

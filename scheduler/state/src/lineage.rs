@@ -121,7 +121,8 @@ impl State {
         datasets: impl DoubleEndedIterator<Item = DatasetHandle>,
     ) -> Vec<DatasetHandle> {
         let mut stack: Vec<(DatasetHandle, bool)> = datasets.rev().map(|dataset| (dataset, false)).collect();
-        let (mut seen, mut order) = (BTreeSet::new(), Vec::new());
+        let mut seen = BTreeSet::new();
+        let mut order = Vec::new();
         while let Some((dataset, expanded)) = stack.pop() {
             if expanded {
                 order.push(dataset);

@@ -44,13 +44,18 @@ pub(crate) fn notify_run_ended(cx: &mut Change<'_>, handle: RunHandle) {
     if let EndReason::Cancelled(_) | EndReason::Skipped(_) = reason {
         return;
     }
-    let (job, id, reason, at, root) = (run.job, run.id, reason.clone(), *at, run.root_cause());
+    let job = run.job;
+    let id = run.id;
+    let reason = reason.clone();
+    let at = *at;
+    let root = run.root_cause();
     // Runs for the same time window count as the same date, and a future date counts as the present.
     let date = match &run.target {
         Some(target) => cx.state.grid(target.window.dataset).range(target.window.number).end,
         None => run.logical_date,
     };
-    let (date, is_retry) = (date.min(run.created), run.retries.is_some());
+    let date = date.min(run.created);
+    let is_retry = run.retries.is_some();
     let record = cx.state.job(job);
     let is_old = date < record.health_date;
     let is_newest = !is_old && !runs::is_variant(cx.state, run);
@@ -87,7 +92,9 @@ pub(crate) fn notify_run_ended(cx: &mut Change<'_>, handle: RunHandle) {
 /// Reports a successful run, which may have ended a failure streak, and resolves the alerts about it.
 fn notify_success(cx: &mut Change<'_>, handle: RunHandle, ended_streak: Option<Arc<FailureStreak>>) {
     let run = cx.state.run(handle);
-    let (job, id, alerts) = (run.job, run.id, run.alerts.clone());
+    let job = run.job;
+    let id = run.id;
+    let alerts = run.alerts.clone();
     let streak = ended_streak.as_ref().or(cx.state.job(job).failing.as_ref());
     let began_streak = streak.is_some_and(|streak| streak.first == id);
     match ended_streak {
@@ -187,7 +194,8 @@ pub(crate) fn on_deadline(cx: &mut Change<'_>, handle: RunHandle) {
         // The run was cancelled deliberately or has already finished.
         RunState::Cancelling { .. } | RunState::Ended { .. } => return,
     };
-    let (id, logical_date) = (run.id, run.logical_date);
+    let id = run.id;
+    let logical_date = run.logical_date;
     if started {
         alert(cx, handle, NotificationTrigger::Late, &NotificationEvent::Late { run: id, logical_date, due });
     } else {
@@ -403,7 +411,8 @@ pub(crate) fn rewind_notifications(cx: &mut Change<'_>, shift: Shift) {
 }
 
 pub(crate) fn outbox_is_bounded(state: &State) -> Check {
-    let (notifications, limit) = (state.tables.notifications().len(), state.limits.notifications);
+    let notifications = state.tables.notifications().len();
+    let limit = state.limits.notifications;
     ensure("the outbox is bounded", notifications <= limit, || {
         format!("{notifications} notifications, limit {limit}")
     })

@@ -218,7 +218,8 @@ impl Cluster {
     /// Sends reports from a node under its latest registration.
     pub fn report_all(&mut self, node: NodeHandle, reports: Vec<AttemptReport>) -> Reply {
         let record = self.state.node(node);
-        let (epoch, journal) = (record.epoch, record.journal);
+        let epoch = record.epoch;
+        let journal = record.journal;
         self.execute(Command::Report(NodeReport { node, epoch, journal, reports }))
     }
 

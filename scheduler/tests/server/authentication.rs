@@ -42,7 +42,9 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Fixture {
-        let (dir, tasks, registry) = (tempfile::tempdir().unwrap(), Tasks::new(), Registry::new());
+        let dir = tempfile::tempdir().unwrap();
+        let tasks = Tasks::new();
+        let registry = Registry::new();
         let socket = Some(dir.path().join("socket"));
         let config = Config { insecure: false, socket, ..standalone_config(dir.path().join("data")) };
         let server = Server::start(config, &tasks, &registry, &Health::new()).await.unwrap();
@@ -73,7 +75,8 @@ impl Fixture {
     }
 
     fn counter(&self, name: &str) -> u64 {
-        let (metrics, prefix) = (self.registry.encode(), format!("berth_auth_{name}_total "));
+        let metrics = self.registry.encode();
+        let prefix = format!("berth_auth_{name}_total ");
         metrics.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap().parse().unwrap()
     }
 }
@@ -137,7 +140,8 @@ async fn public_methods_hold_little_memory_until_a_connection_authenticates() {
     let fixture = Fixture::start().await;
     create(fixture.operator(), "ann", Role::Submitter, None).await.unwrap();
     for (token, dropped) in [("ann", 0), ("wrong", 1)] {
-        let (mut health, mut streams) = (HealthClient::new(fixture.connect(token)), Vec::new());
+        let mut health = HealthClient::new(fixture.connect(token));
+        let mut streams = Vec::new();
         for _ in 0..20 {
             streams.push(health.watch(HealthCheckRequest::default()).await);
         }
@@ -199,7 +203,8 @@ async fn token_does_not_outlive_the_token_that_created_it() {
     );
 
     let revoke = async |by, keep_created| {
-        let (tenant, name) = ("acme".into(), "a".into());
+        let tenant = "acme".into();
+        let name = "a".into();
         let request = v1::RevokeTokenRequest { tenant, name, keep_created, ..Default::default() };
         TokensClient::new(by).revoke(request).await.map(|reply| reply.into_inner().also_revoked)
     };

@@ -93,7 +93,8 @@ fn large_job(name: &str) -> JobSpec {
 }
 
 fn request(key: u128, command: Command) -> Request {
-    let (key, from) = (Some(RequestId(key)), String::new());
+    let key = Some(RequestId(key));
+    let from = String::new();
     Request { key, actor: "test".into(), origin: Origin::Client, command, from }
 }
 
@@ -169,7 +170,8 @@ async fn low_disk_rejects_new_work_but_allows_cancellation() {
     write(&server, cancel).await.unwrap();
 
     disk.fill(DISK_BYTES / 100);
-    let (started, mut key) = (Instant::now(), 2_000);
+    let started = Instant::now();
+    let mut key = 2_000;
     while let Ok(reply) = write(&server, request(key, Command::CancelRun { run, skip_finally: false })).await
     {
         key += 1;

@@ -138,7 +138,8 @@ async fn removed_node_loses_its_streams_and_every_method() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_member_loses_its_streams_and_every_method() {
     let cluster = SecureCluster::three_servers().await;
-    let (removed, follower) = ((cluster.leader + 1) % 3, (cluster.leader + 2) % 3);
+    let removed = (cluster.leader + 1) % 3;
+    let follower = (cluster.leader + 2) % 3;
     let keys = cluster.server_keys(removed);
     let mut watches = Vec::new();
     for server in [cluster.leader, follower] {
@@ -174,7 +175,8 @@ async fn node_gets_only_the_work_and_secrets_of_its_tenants() {
         assert_eq!(secret_of(cluster.channel(&keys), attempt).await.unwrap(), tenant);
         nodes.push((keys, attempt, agent));
     }
-    let ((keys, own, _), (_, foreign, _)) = (&nodes[0], &nodes[1]);
+    let (keys, own, _) = &nodes[0];
+    let (_, foreign, _) = &nodes[1];
     assert_eq!(secret_of(cluster.channel(keys), *foreign).await.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(cluster.log_stream(keys, "other").await.unwrap_err(), Code::PermissionDenied);
 

@@ -64,7 +64,8 @@ async fn every_server_decrypts_secrets_after_a_rotation() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rotation_changes_nothing_while_a_server_is_down() {
     let mut cluster = SecureCluster::three_servers().await;
-    let (before, operator) = (cluster.server_keys(cluster.leader).keyring(), cluster.operator());
+    let before = cluster.server_keys(cluster.leader).keyring();
+    let operator = cluster.operator();
     cluster.servers.remove((cluster.leader + 1) % 3).stop().await;
     let rejected =
         KeysClient::new(operator).rotate_authority(v1::RotateAuthorityRequest {}).await.unwrap_err();

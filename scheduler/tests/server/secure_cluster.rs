@@ -68,7 +68,8 @@ impl SecureCluster {
             issue(&config.data_dir.join(KEYS), &keyring, &Identity::Server(member), &[], SystemTime::now());
         }
         let servers = start_all(&configs).await;
-        let (leader, authority) = (leader(&servers).await, keyring.fingerprint());
+        let leader = leader(&servers).await;
+        let authority = keyring.fingerprint();
         let cluster = SecureCluster { servers, configs, leader, authority, hosts: AtomicU32::new(0), dir };
         let mut status = cluster.leader().log().node().status();
         let ready = status.wait_for(|status| status.leader_ready_term.is_some());
@@ -153,7 +154,8 @@ impl SecureCluster {
     }
 
     fn install(&self, key: &HostKey, issued: &v1::IssuedCertificate) -> Credentials {
-        let (certificate, keyring) = (issued.certificate.to_vec(), Keyring::decode(&issued.keyring).unwrap());
+        let certificate = issued.certificate.to_vec();
+        let keyring = Keyring::decode(&issued.keyring).unwrap();
         assert!(keyring.signer().is_none() && keyring.secrets_key().is_none(), "a node got private keys");
         let bundle = CredentialBundle { certificate, keyring, signed_epoch: None };
         Credentials::install(&self.new_host_dir(), key, &bundle).unwrap()
@@ -161,7 +163,8 @@ impl SecureCluster {
 
     /// Returns the same credentials, as if they had been issued at another time.
     pub(crate) fn reissued_at(&self, keys: &Credentials, time: SystemTime) -> Credentials {
-        let (certificate, keyring) = (keys.certificate(), self.server_keys(0).keyring());
+        let certificate = keys.certificate();
+        let keyring = self.server_keys(0).keyring();
         issue(&self.new_host_dir(), &keyring, &certificate.identity, &certificate.claims, time)
     }
 
@@ -173,7 +176,8 @@ impl SecureCluster {
 
     /// Sets the secret `db` of a tenant to the tenant's name, and starts a task that uses it.
     pub(crate) async fn run_with_secret(&self, tenant: &str, key: u8) {
-        let (name, value) = ("db".to_owned(), tenant.to_owned());
+        let name = "db".to_owned();
+        let value = tenant.to_owned();
         let secret = v1::SetSecretRequest { tenant: tenant.into(), name, value, ..Default::default() };
         SecretsClient::new(self.operator()).set(secret).await.unwrap();
         let mut spec = test_job(&["a"]);
@@ -208,7 +212,8 @@ fn issue(
 pub(crate) async fn call(caller: Caller, method: &str) -> Result<(), Status> {
     let mut client = tonic::client::Grpc::new(caller);
     client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    let (path, codec) = (format!("/{method}").parse().unwrap(), tonic_prost::ProstCodec::<(), ()>::default());
+    let path = format!("/{method}").parse().unwrap();
+    let codec = tonic_prost::ProstCodec::<(), ()>::default();
     let response = client.streaming(Request::new(tokio_stream::iter([()])), path, codec);
     tokio::time::timeout(DEADLINE, response).await.unwrap().map(drop)
 }

@@ -148,7 +148,8 @@ impl Authenticator {
     pub(crate) async fn next_code(&self) -> Option<String> {
         loop {
             sleep(EXPIRY_POLL_INTERVAL).await;
-            let (mut sessions, now) = (self.sessions(), SystemTime::now());
+            let mut sessions = self.sessions();
+            let now = SystemTime::now();
             match sessions.link_state(now) {
                 LinkState::Active => {}
                 LinkState::Expired => return None,
@@ -251,7 +252,8 @@ impl RequestInfo {
 
 /// Handles `GET /v1/session`, which reports the sign-in methods of this listener.
 pub(crate) async fn describe(State(authenticator): State<Arc<Authenticator>>) -> Response {
-    let (accepts_tokens, accepts_sso) = (authenticator.accepts_tokens(), authenticator.login_methods.by_sso);
+    let accepts_tokens = authenticator.accepts_tokens();
+    let accepts_sso = authenticator.login_methods.by_sso;
     response::json(&json!({ "accepts_tokens": accepts_tokens, "accepts_sso": accepts_sso }))
 }
 
@@ -299,7 +301,8 @@ pub(crate) async fn sign_out(
 }
 
 fn with_cookie(body: &Value, origin: &Origin, value: &str, lifetime: Duration) -> Response {
-    let (name, seconds) = (origin.cookie_name(), lifetime.as_secs());
+    let name = origin.cookie_name();
+    let seconds = lifetime.as_secs();
     let secure = if origin.secure { "; Secure" } else { "" };
     let cookie = format!("{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
     let mut response = response::json(body);

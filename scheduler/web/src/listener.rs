@@ -112,7 +112,8 @@ struct Acceptor {
 
 impl Acceptor {
     async fn run(mut self, router: Router, tasks: Tasks) {
-        let (limiter, mut reloads) = (Limiter::new("web UI", LIMITS), interval(CERTIFICATE_RELOAD_INTERVAL));
+        let limiter = Limiter::new("web UI", LIMITS);
+        let mut reloads = interval(CERTIFICATE_RELOAD_INTERVAL);
         loop {
             let (stream, connection) = tokio::select! {
                 accepted = limiter.accept(&self.socket) => accepted,
@@ -122,7 +123,8 @@ impl Acceptor {
                 }
                 () = tasks.stopping() => return,
             };
-            let (router, certificate) = (router.clone(), self.certificate.clone());
+            let router = router.clone();
+            let certificate = self.certificate.clone();
             tasks.spawn_until_stop("web UI connection", OnFailure::Log, async move {
                 let served = Box::pin(async {
                     serve_connection(

@@ -51,9 +51,11 @@ fn document() -> Value {
 
 fn operation(route: &Route, schemas: &mut Schemas) -> Value {
     let method = route.descriptor();
-    let (mut parameters, mut in_body) = (Vec::new(), Vec::new());
+    let mut parameters = Vec::new();
+    let mut in_body = Vec::new();
     for field in fields::settable(&method.input()) {
-        let (name, schema) = (field.name(), schema(&field));
+        let name = field.name();
+        let schema = schema(&field);
         if route.path.contains(&format!("{{{name}}}")) {
             parameters.push(json!({ "name": name, "in": "path", "required": true, "schema": schema }));
         } else if [Method::GET, Method::DELETE].contains(&route.verb) {

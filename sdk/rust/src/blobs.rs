@@ -89,7 +89,8 @@ impl Client {
         manifest: Digest,
         read: impl Fn(BlobRange) -> Result<Vec<u8>, Error>,
     ) -> Result<(), Error> {
-        let (tenant, blobs) = (tenant.to_owned(), convert::to_proto(blobs));
+        let tenant = tenant.to_owned();
+        let blobs = convert::to_proto(blobs);
         let reserve = ReserveBlobsRequest { tenant: tenant.clone(), blobs: blobs.clone() };
         let commit = CommitBlobsRequest { tenant: tenant.clone(), blobs, manifest: manifest.to_string() };
         // These calls are idempotent, so they are retried like reads.

@@ -16,7 +16,8 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Invalid`] if the name, a weekday or a date is invalid.
     pub async fn set_calendar(&self, calendar: CalendarView) -> Result<(), Error> {
-        let (key, CalendarView { tenant, name, weekdays, holidays }) = (IdempotencyKey::random(), calendar);
+        let key = IdempotencyKey::random();
+        let CalendarView { tenant, name, weekdays, holidays } = calendar;
         let request = SetCalendarRequest { tenant, name, weekdays, holidays, idempotency_key: key.wire() };
         self.write(key, call!(CalendarsClient::set, request)).await.map(drop)
     }

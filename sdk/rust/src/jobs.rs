@@ -71,7 +71,8 @@ pub struct Submitted {
 impl Submit {
     /// Registers this spec.
     pub fn spec(spec: JobSpec) -> Submit {
-        let (tenant, job) = (spec.tenant.clone(), spec.name.clone());
+        let tenant = spec.tenant.clone();
+        let job = spec.name.clone();
         Submit { tenant, job, spec: Some(Box::new(spec)), ..Submit::default() }
     }
 
@@ -219,7 +220,8 @@ impl Client {
 
     async fn set_pause(&self, tenant: &str, job: &str, pause: Option<Pause>) -> Result<(), Error> {
         let key = IdempotencyKey::random();
-        let (tenant, job) = (tenant.to_owned(), job.to_owned());
+        let tenant = tenant.to_owned();
+        let job = job.to_owned();
         let request = PauseJobRequest { tenant, job, pause, idempotency_key: key.wire() };
         self.write(key, call!(JobsClient::pause, request)).await.map(drop)
     }
@@ -319,8 +321,8 @@ impl Client {
         id: &str,
         data: &str,
     ) -> Result<EmitReply, Error> {
-        let (key, [tenant, name, id, data]) =
-            (IdempotencyKey::random(), [tenant, name, id, data].map(str::to_owned));
+        let key = IdempotencyKey::random();
+        let [tenant, name, id, data] = [tenant, name, id, data].map(str::to_owned);
         let request = EmitRequest { tenant, name, id, data, idempotency_key: key.wire() };
         self.write(key, call!(EventsClient::emit, request)).await
     }

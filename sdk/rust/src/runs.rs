@@ -212,7 +212,8 @@ impl Client {
     ) -> Result<String, Error> {
         let key = WriteKey::or_random(key);
         let RunRef { run, tenant } = run.into();
-        let (task, note) = (task.to_owned(), note.to_owned());
+        let task = task.to_owned();
+        let note = note.to_owned();
         let request = MarkTaskRequest { run, tenant, idempotency_key: key.wire(), task, succeeded, note };
         Ok(self.write(key, call!(RunsClient::mark_task, request)).await?.run)
     }
@@ -228,7 +229,8 @@ impl Client {
         key: impl Into<Option<IdempotencyKey>>,
     ) -> Result<String, Error> {
         let key = WriteKey::or_random(key);
-        let (RunRef { run, tenant }, Decision { task, index, comment }) = (run.into(), decision);
+        let RunRef { run, tenant } = run.into();
+        let Decision { task, index, comment } = decision;
         let request = ApprovalRequest { run, tenant, idempotency_key: key.wire(), task, index, comment };
         Ok(self.write(key, call!(RunsClient::approve, request)).await?.run)
     }
@@ -244,7 +246,8 @@ impl Client {
         key: impl Into<Option<IdempotencyKey>>,
     ) -> Result<String, Error> {
         let key = WriteKey::or_random(key);
-        let (RunRef { run, tenant }, Decision { task, index, comment }) = (run.into(), decision);
+        let RunRef { run, tenant } = run.into();
+        let Decision { task, index, comment } = decision;
         let request = ApprovalRequest { run, tenant, idempotency_key: key.wire(), task, index, comment };
         Ok(self.write(key, call!(RunsClient::reject, request)).await?.run)
     }

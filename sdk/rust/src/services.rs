@@ -22,7 +22,8 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NotFound`] if the service does not exist.
     pub async fn service(&self, tenant: &str, name: &str) -> Result<ServiceView, Error> {
-        let (tenant, name) = (tenant.to_owned(), name.to_owned());
+        let tenant = tenant.to_owned();
+        let name = name.to_owned();
         self.get_service(GetServiceRequest { tenant, name, stale_ok: self.stale_ok(), awaited_version: None })
             .await
     }
@@ -60,7 +61,8 @@ impl Client {
         version: Option<u64>,
         mut observe: impl FnMut(&ServiceView),
     ) -> Result<ServiceView, Error> {
-        let (tenant, name) = (tenant.to_owned(), name.to_owned());
+        let tenant = tenant.to_owned();
+        let name = name.to_owned();
         let request = GetServiceRequest { tenant, name, stale_ok: false, awaited_version: version };
         loop {
             let service = self.get_service(request.clone()).await?;
@@ -77,7 +79,9 @@ impl Client {
     /// # Errors
     /// Fails if the spec does not allow this number.
     pub async fn scale_service(&self, tenant: &str, name: &str, replicas: u32) -> Result<(), Error> {
-        let (key, tenant, name) = (IdempotencyKey::random(), tenant.to_owned(), name.to_owned());
+        let key = IdempotencyKey::random();
+        let tenant = tenant.to_owned();
+        let name = name.to_owned();
         let request =
             ScaleServiceRequest { tenant, name, replicas: Some(replicas), idempotency_key: key.wire() };
         self.write(key, call!(ServicesClient::scale, request)).await.map(drop)
@@ -93,7 +97,9 @@ impl Client {
         name: &str,
         instance: Option<u32>,
     ) -> Result<(), Error> {
-        let (key, tenant, name) = (IdempotencyKey::random(), tenant.to_owned(), name.to_owned());
+        let key = IdempotencyKey::random();
+        let tenant = tenant.to_owned();
+        let name = name.to_owned();
         let request = RestartServiceRequest { tenant, name, instance, idempotency_key: key.wire() };
         self.write(key, call!(ServicesClient::restart, request)).await.map(drop)
     }
@@ -103,7 +109,9 @@ impl Client {
     /// # Errors
     /// Fails if there is no such update, or if it is not to `version`.
     pub async fn promote_service(&self, tenant: &str, name: &str, version: Option<u64>) -> Result<(), Error> {
-        let (key, tenant, name) = (IdempotencyKey::random(), tenant.to_owned(), name.to_owned());
+        let key = IdempotencyKey::random();
+        let tenant = tenant.to_owned();
+        let name = name.to_owned();
         let request = PromoteServiceRequest { tenant, name, version, idempotency_key: key.wire() };
         self.write(key, call!(ServicesClient::promote, request)).await.map(drop)
     }
@@ -118,7 +126,9 @@ impl Client {
         name: &str,
         version: Option<u64>,
     ) -> Result<u64, Error> {
-        let (key, tenant, name) = (IdempotencyKey::random(), tenant.to_owned(), name.to_owned());
+        let key = IdempotencyKey::random();
+        let tenant = tenant.to_owned();
+        let name = name.to_owned();
         let request = RollbackServiceRequest { tenant, name, version, idempotency_key: key.wire() };
         self.write(key, call!(ServicesClient::rollback, request)).await.map(|reply| reply.version)
     }

@@ -27,7 +27,8 @@ pub(crate) fn run(options: &[&str]) -> Result<ExitCode> {
         _ => bail!("usage: berth-bench all [--keep]"),
     };
     let page = Page(std::fs::read_to_string(PAGE).with_context(|| format!("cannot read {PAGE}"))?);
-    let (mut rows, mut failed) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut failed = Vec::new();
     for is_rerun in [false, true] {
         for (name, _) in BENCHMARKS {
             // Background load can only make results worse, so rerun benchmarks that appear to have regressed.

@@ -51,7 +51,8 @@ pub(crate) fn map_updates() -> Baseline {
     const KEYS: u64 = 1_000_000;
     const DURATION: Duration = Duration::from_millis(500);
     let mut map: BTreeMap<u64, u64> = (0..KEYS).map(|key| (key, key)).collect();
-    let (mut random, mut done) = (1u64, 0u64);
+    let mut random = 1u64;
+    let mut done = 0u64;
     let started = Instant::now();
     while started.elapsed() < DURATION {
         for _ in 0..1_000 {

@@ -19,7 +19,8 @@ fn main() -> io::Result<()> {
     thread::spawn(move || server.incoming().flatten().for_each(|stream| drop(respond(stream))));
     notify("READY=1")?;
     notify(r#"{"metrics": {"orders_accepted_by_the_shop_total": 7}}"#)?;
-    let (mut port, mut leaked) = (None, Vec::new());
+    let mut port = None;
+    let mut leaked = Vec::new();
     loop {
         if is_sick() {
             port = None;

@@ -21,7 +21,8 @@ const CONFLICT: i32 = 6;
 
 /// Starts a long task at each site, and a job that fires every second with `tasks` tasks, one of which fits each site.
 async fn start_work(sites: &Sites, tasks: u32) -> Result<()> {
-    let (dir, work) = (&sites.hosts.dir, sites.hosts.dir.join("work"));
+    let dir = &sites.hosts.dir;
+    let work = sites.hosts.dir.join("work");
     for file in ["ticks", "starts"] {
         // Each run has a different user ID.
         fs::write(work.join(file), "")?;

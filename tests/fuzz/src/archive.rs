@@ -116,7 +116,9 @@ fn pax_record(fuzzer: &mut Fuzzer) -> String {
 
 fn describe(dir: &Path) -> io::Result<String> {
     let canary = dir.join("canary");
-    let (own, file) = (fs::symlink_metadata(dir)?, fs::symlink_metadata(&canary)?);
-    let (entries, content) = (fs::read_dir(dir)?.count(), fs::read_to_string(canary)?);
+    let own = fs::symlink_metadata(dir)?;
+    let file = fs::symlink_metadata(&canary)?;
+    let entries = fs::read_dir(dir)?.count();
+    let content = fs::read_to_string(canary)?;
     Ok(format!("{entries} {:o} {:o} {} {content}", own.mode(), file.mode(), file.nlink()))
 }

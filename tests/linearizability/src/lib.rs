@@ -171,7 +171,8 @@ fn linearize(
     returning: usize,
     from: &BTreeSet<Configuration>,
 ) -> BTreeSet<Configuration> {
-    let (mut seen, mut results) = (from.clone(), BTreeSet::new());
+    let mut seen = from.clone();
+    let mut results = BTreeSet::new();
     let mut stack: Vec<Configuration> = from.iter().cloned().collect();
     while let Some(mut configuration) = stack.pop() {
         if configuration.linearized.remove(&returning) {

@@ -271,7 +271,8 @@ impl Simulation {
             return;
         }
         agent.change_facts();
-        let (generation, facts) = (agent.generation, agent.facts());
+        let generation = agent.generation;
+        let facts = agent.facts();
         self.counts.facts_changes += 1;
         self.feed_agent(number, generation, Input::Facts(Box::new(facts)));
     }

@@ -192,7 +192,8 @@ impl Client {
                 Command::RetryRun(RetryRun { run, from, current: false, downstream, repair: None })
             }
             80 if !self.runs.is_empty() => {
-                let (run, task) = (self.recent_run(20), workload::FIRST_TASK.to_owned());
+                let run = self.recent_run(20);
+                let task = workload::FIRST_TASK.to_owned();
                 let succeeded = self.random.chance(500);
                 Command::MarkTask(MarkTask { run, task, succeeded, note: String::new() })
             }
@@ -248,7 +249,8 @@ impl Client {
             }
             _ => 0,
         };
-        let (tenant, job) = (tenant.to_owned(), spec.name.clone());
+        let tenant = tenant.to_owned();
+        let job = spec.name.clone();
         (Command::Submit(Submit { tenant, job, spec: Some(spec), start: None, ..Submit::default() }), wait)
     }
 }
@@ -399,14 +401,16 @@ impl Simulation {
 
     /// Retries after the backoff. If the retries are exhausted, the user starts over.
     fn retry_request(&mut self, request: usize, pause: Result<Duration, GiveUp>) {
-        let (now, preferred) = (self.now, self.client.preferred);
+        let now = self.now;
+        let preferred = self.client.preferred;
         let pending = &mut self.client.pending[request];
         let pause = pause.unwrap_or_else(|_| {
             pending.retry = RetryState::new(preferred, true);
             pending.deadline = now + DEADLINE_MS;
             Duration::from_millis(100)
         });
-        let (attempt, server) = (pending.attempts + 1, *pending.retry.server());
+        let attempt = pending.attempts + 1;
+        let server = *pending.retry.server();
         let wait = u64::try_from(pause.as_millis()).expect("less than the deadline");
         self.events.schedule(now + wait, Event::SendRequest { request, attempt, server });
     }

@@ -223,7 +223,8 @@ impl Simulation {
                 self.events.schedule(self.now + duration, Event::Heal(number));
             }
             Fault::Stall => {
-                let (server, duration) = (self.faults.pick_server(), self.faults.disk.between(100, 3_000));
+                let server = self.faults.pick_server();
+                let duration = self.faults.disk.between(100, 3_000);
                 self.server(server).stalled_until = self.now + duration;
                 self.counts.stalls += 1;
             }
@@ -304,7 +305,8 @@ impl Simulation {
 
     pub(crate) fn change_random_health(&mut self) {
         let number = self.faults.pick_agent();
-        let (agent, random) = (&self.agents[number], &mut self.faults.random);
+        let agent = &self.agents[number];
+        let random = &mut self.faults.random;
         let mut attempts = agent.world.running();
         attempts.retain(|attempt| self.history.lock().latest().is_service_attempt(*attempt));
         if !attempts.is_empty() && agent.paused_until <= self.now {
@@ -313,8 +315,8 @@ impl Simulation {
                 over_memory: random.chance(200),
                 message: String::new(),
             };
-            let (generation, input) =
-                (agent.generation, supervisor::Input::Health(random.pick(&attempts), status));
+            let generation = agent.generation;
+            let input = supervisor::Input::Health(random.pick(&attempts), status);
             self.feed_agent(number, generation, input);
         }
     }

@@ -212,7 +212,8 @@ impl Locks {
 
     pub(crate) fn check_histories(&mut self) -> Result<(), String> {
         for (&(job, id), session) in &self.sessions {
-            let (called, returned) = (session.safe_until, session.gone_by.unwrap_or(u64::MAX));
+            let called = session.safe_until;
+            let returned = session.gone_by.unwrap_or(u64::MAX);
             let end = Operation { called, returned, action: Action::End { session: id.0 } };
             self.histories.entry(job).or_default().push(end);
         }

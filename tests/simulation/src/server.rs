@@ -217,7 +217,9 @@ impl Simulation {
     }
 
     pub(crate) fn start_server(&mut self, id: u64) {
-        let (now, options, history) = (self.now, self.options.clone(), self.history.clone());
+        let now = self.now;
+        let options = self.options.clone();
+        let history = self.history.clone();
         let server = self.server(id);
         server.generation += 1;
         // Clear any power failure that was armed before the previous process was killed.
@@ -241,7 +243,8 @@ impl Simulation {
 
     /// Arms a power failure that interrupts one of this server's next writes.
     pub(crate) fn arm_power_failure(&mut self, id: u64) {
-        let (log, snapshots) = (self.faults.writes_left(), self.faults.writes_left());
+        let log = self.faults.writes_left();
+        let snapshots = self.faults.writes_left();
         let lies = self.options.disks_lie;
         let server = self.server(id);
         server.doomed = true;
@@ -324,7 +327,8 @@ impl Simulation {
     }
 
     pub(crate) fn on_written(&mut self, id: u64, generation: Generation) {
-        let (now, stalled_until) = (self.now, self.server(id).stalled_until);
+        let now = self.now;
+        let stalled_until = self.server(id).stalled_until;
         let Some(running) = self.running(id, generation) else { return };
         if stalled_until > now {
             return self.events.schedule(stalled_until, Event::Written { server: id, generation });
@@ -356,7 +360,8 @@ impl Simulation {
         let Some(running) = self.running(id, generation) else { return };
         running.fetching = false;
         let Some((from, entry, number)) = running.member.next_chunk() else { return };
-        let (here, there) = (Endpoint::Server(id), Endpoint::Server(from));
+        let here = Endpoint::Server(id);
+        let there = Endpoint::Server(from);
         let cut = self.network.is_partitioned(here, there)
             || self.network.is_partitioned(there, here)
             || self.network.drops_message();
@@ -410,7 +415,8 @@ impl Simulation {
         if running.waiting.len() != member.pending_proposals() {
             return self.fail(format!("server {id} dropped a proposal without responding"));
         }
-        let (held, deadline) = (member.buffered_proposals(), member.batch_deadline());
+        let held = member.buffered_proposals();
+        let deadline = member.batch_deadline();
         let leads = member.status().role == Role::Leader;
         let current = Batching { held, leads, deadline, ..running.batching };
         let previous = std::mem::replace(&mut running.batching, current);
@@ -464,15 +470,17 @@ impl Simulation {
         let now = self.now;
         let mut write = self.faults.write_time(self.options.write_max);
         let slow_fsync_ms = self.faults.slow_fsync_ms(now);
-        let (apply, build, fetch) =
-            (self.faults.short_delay(2), self.faults.short_delay(40), self.network.delay());
+        let apply = self.faults.short_delay(2);
+        let build = self.faults.short_delay(40);
+        let fetch = self.network.delay();
         let server = self.server(id);
-        let (generation, disk_free) = (server.generation, server.stalled_until.max(now));
+        let generation = server.generation;
+        let disk_free = server.stalled_until.max(now);
         let Some(running) = server.up.as_mut() else { return };
-        let (wants_write, wants_apply) =
-            (running.member.has_pending_write(), running.member.has_pending_apply());
-        let (wants_build, wants_chunk) =
-            (running.member.has_pending_snapshot(), running.member.next_chunk().is_some());
+        let wants_write = running.member.has_pending_write();
+        let wants_apply = running.member.has_pending_apply();
+        let wants_build = running.member.has_pending_snapshot();
+        let wants_chunk = running.member.next_chunk().is_some();
         let write_now = claim(&mut running.writing, wants_write);
         if write_now
             && let Some(delay) = slow_fsync_ms

@@ -150,7 +150,8 @@ impl Simulation {
 
     /// Resumes the promoted state, fires its schedules until now, and compares its runs with the other site's.
     fn check_promotion(&mut self, mut state: State, resume_at: u64) -> Result<(), String> {
-        let (before, resumed) = (state.clone(), Timestamp(EPOCH + resume_at));
+        let before = state.clone();
+        let resumed = Timestamp(EPOCH + resume_at);
         simulate(&mut state, Command::Resume { force: true, catch_up: false }, resumed);
         while let Some(command) = berth_state::adoption(&state, berth_calendar::format_date) {
             simulate(&mut state, command, resumed);

@@ -46,7 +46,8 @@ pub(crate) fn record(name: &str, elapsed: Duration) -> Result<()> {
 fn reference_build() -> Result<Duration> {
     let dir = workspace::target().join("measured/fixed-build");
     fs::create_dir_all(&dir)?;
-    let (source, program) = (dir.join("fixed.rs"), dir.join("fixed"));
+    let source = dir.join("fixed.rs");
+    let program = dir.join("fixed");
     fs::write(&source, reference_source())?;
     let mut elapsed = Duration::MAX;
     for _ in 0..2 {

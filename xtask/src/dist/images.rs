@@ -41,7 +41,9 @@ pub(super) fn build(tree: &Path, packages: &Path) -> Result<()> {
 }
 
 fn configs() -> [(&'static str, Value); 2] {
-    let (user, path, socket) = (format!("{USER}:{USER}"), "PATH=/usr/bin", "/tmp/server.sock");
+    let user = format!("{USER}:{USER}");
+    let path = "PATH=/usr/bin";
+    let socket = "/tmp/server.sock";
     let server = json!({
         "User": user,
         "Entrypoint": ["berth", "server"],

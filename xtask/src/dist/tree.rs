@@ -31,8 +31,9 @@ const COMPLETIONS: [(&str, &str); 3] = [
 
 /// Builds the tree in `tree`, and writes the line tables of its binaries to the directory `debug`.
 pub(super) fn build(binaries: &Path, tree: &Path, debug: &Path) -> Result<()> {
-    let (bin, documents, manual) =
-        (tree.join("bin"), tree.join("share/doc/berth"), tree.join("share/man/man1"));
+    let bin = tree.join("bin");
+    let documents = tree.join("share/doc/berth");
+    let manual = tree.join("share/man/man1");
     fs::create_dir_all(&bin)?;
     fs::create_dir_all(debug)?;
     for name in BINARIES {

@@ -22,7 +22,8 @@ pub(super) fn cached(
     version: &str,
     install: impl FnOnce(&Path) -> Result<()>,
 ) -> Result<PathBuf> {
-    let (dir, marker) = (cache().join(name), cache().join(format!("{name}.installed")));
+    let dir = cache().join(name);
+    let marker = cache().join(format!("{name}.installed"));
     if !fs::read_to_string(&marker).is_ok_and(|installed| installed == version) {
         println!("installing {version}");
         if dir.exists() {

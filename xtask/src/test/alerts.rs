@@ -50,8 +50,8 @@ pub(super) fn test() -> Result<()> {
 }
 
 fn check_tests_and_runbooks() -> Result<()> {
-    let (rules, cases) =
-        (read("xtask/dist/monitoring/alerts.yml")?, read("xtask/dist/monitoring/alerts.test.yml")?);
+    let rules = read("xtask/dist/monitoring/alerts.yml")?;
+    let cases = read("xtask/dist/monitoring/alerts.test.yml")?;
     let alerts: Vec<_> = rules.split("- alert: ").skip(1).filter_map(|rule| rule.split_once('\n')).collect();
     for (name, rule) in &alerts {
         let path = format!("docs/alerts/{name}.md");

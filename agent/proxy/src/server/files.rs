@@ -39,7 +39,8 @@ impl Saved {
 pub(super) async fn save_changes(proxy: Arc<Proxy>, ports: Ports) {
     while !proxy.replaced.is_cancelled() {
         let changed = proxy.routes_changed.notified();
-        let (routes, path) = (proxy.routes.load_full(), proxy.config.dir.join(TABLE));
+        let routes = proxy.routes.load_full();
+        let path = proxy.config.dir.join(TABLE);
         let written = blocking(move || {
             let saved = Saved { table: routes.table.clone(), ports };
             berth_durable::write_private_file(&path, &serde_json::to_vec(&saved)?)
@@ -61,7 +62,9 @@ pub(super) fn follow_credentials(proxy: &Arc<Proxy>) -> Result<(), Error> {
     proxy.spawn(async move {
         loop {
             sleep(HOUSEKEEPING_INTERVAL).await;
-            let (proxy, path, current) = (Arc::clone(&shared), path.clone(), certificate.clone());
+            let proxy = Arc::clone(&shared);
+            let path = path.clone();
+            let current = certificate.clone();
             certificate = blocking(move || reload(&proxy, &path, &current)).await.unwrap_or_else(|error| {
                 if !certificate.is_empty() {
                     tracing::warn!(%error, "cannot reload the node's credentials; keeping the previous ones");

@@ -98,7 +98,8 @@ impl Listeners {
             if matches!(role, Role::Redirect) {
                 socket::configure_for_task(&SockRef::from(&socket))?;
             }
-            let (address, socket) = (socket.local_addr()?, tokio::net::TcpListener::from_std(socket)?);
+            let address = socket.local_addr()?;
+            let socket = tokio::net::TcpListener::from_std(socket)?;
             Ok(Acceptor {
                 proxy: Arc::clone(&self.proxy),
                 socket,
@@ -199,7 +200,8 @@ struct Acceptor {
 
 impl Acceptor {
     fn start(self) -> Listener {
-        let (acceptor, dropped) = (Arc::new(self), CancellationToken::new());
+        let acceptor = Arc::new(self);
+        let dropped = CancellationToken::new();
         let running = dropped.clone().run_until_cancelled_owned(Arc::clone(&acceptor).run());
         acceptor.proxy.spawn_connection(async {
             running.await;

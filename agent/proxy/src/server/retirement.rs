@@ -45,7 +45,8 @@ pub(super) async fn run(proxy: &Proxy, successor: std::os::unix::net::UnixStream
 
 /// Creates a directory with a control socket. Clients see it only once it accepts connections.
 fn listen(root: &Path) -> io::Result<(UnixListener, PathBuf)> {
-    let (staged, parent) = (root.join("retiring"), root.join(control::REPLACED));
+    let staged = root.join("retiring");
+    let parent = root.join(control::REPLACED);
     fs::create_dir_all(&staged)?;
     fs::create_dir_all(&parent)?;
     berth_durable::remove_file(&staged.join(control::SOCKET))?;

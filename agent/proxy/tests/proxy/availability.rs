@@ -11,7 +11,9 @@ use crate::harness::{Cluster, Load, Node, PUBLISHED, TENANT, wait_until};
 #[test]
 fn updates_with_stale_tables_deliver_every_post_exactly_once() {
     let cluster = Cluster::start();
-    let (load, mut old, mut received) = (Load::start(&cluster), cluster.far.serve(), 0);
+    let load = Load::start(&cluster);
+    let mut old = cluster.far.serve();
+    let mut received = 0;
     for node in [&cluster.near, &cluster.far].repeat(5) {
         let new = node.serve();
         // The tables list the old instance until after it has exited.
@@ -26,7 +28,8 @@ fn updates_with_stale_tables_deliver_every_post_exactly_once() {
 #[test]
 fn requests_wait_for_the_first_instance_and_for_a_replacement() {
     let cluster = Cluster::start();
-    let (load, mut received) = (Load::start(&cluster), 0);
+    let load = Load::start(&cluster);
+    let mut received = 0;
     for _ in 0..2 {
         wait_until(|| cluster.near.counters().waiting == 6 && cluster.far.counters().waiting == 3);
         let app = cluster.far.serve();
@@ -45,7 +48,9 @@ fn requests_wait_for_the_first_instance_and_for_a_replacement() {
 #[test]
 fn a_drain_counts_balanced_connections_and_spares_direct_ones() {
     let cluster = Cluster::start();
-    let (app, unready, caller) = (cluster.far.serve(), cluster.far.serve(), cluster.near.add_task(TENANT));
+    let app = cluster.far.serve();
+    let unready = cluster.far.serve();
+    let caller = cluster.near.add_task(TENANT);
     cluster.route(Tcp, &[&app.endpoint]);
     cluster.near.edit(|table| table.services[0].fallback = vec![unready.endpoint.clone()]);
     let mut balanced = [(); 2].map(|()| cluster.near.connect(&caller));
@@ -65,7 +70,8 @@ fn a_drain_counts_balanced_connections_and_spares_direct_ones() {
 #[test]
 fn a_silent_peer_gets_no_traffic_until_it_answers_again() {
     let cluster = Cluster::start();
-    let (near, far) = (cluster.near.serve(), cluster.far.serve());
+    let near = cluster.near.serve();
+    let far = cluster.far.serve();
     cluster.route(Tcp, &[&near.endpoint, &far.endpoint]);
     let post = || cluster.near.connect_published().post("x");
     wait_until(|| post() && far.requests() == 1);
@@ -77,7 +83,8 @@ fn a_silent_peer_gets_no_traffic_until_it_answers_again() {
 #[test]
 fn takeovers_lose_no_request() {
     let mut cluster = Cluster::start();
-    let (first, second) = (cluster.far.serve(), cluster.near.serve());
+    let first = cluster.far.serve();
+    let second = cluster.near.serve();
     cluster.route(Http, &[&first.endpoint, &second.endpoint]);
     let load = Load::start(&cluster);
     let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -115,7 +122,8 @@ fn a_replaced_proxy_keeps_its_tcp_connections() {
 #[test]
 fn a_restart_restores_routes_and_ports_but_not_the_owners_of_addresses() {
     let cluster = Cluster::start();
-    let (app, caller) = (cluster.far.serve(), cluster.near.add_task(TENANT));
+    let app = cluster.far.serve();
+    let caller = cluster.near.add_task(TENANT);
     cluster.route(Http, &[&app.endpoint]);
     let status = cluster.near.client.status().unwrap();
     let saved = || fs::read_to_string(status.config.dir.join("table.json")).unwrap_or_default();

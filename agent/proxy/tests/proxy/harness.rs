@@ -116,7 +116,8 @@ impl Cluster {
 
     /// Makes the virtual IP address the name of one instance, as seen by `tenant`.
     pub(crate) fn route_direct(&self, tenant: &str, run: Option<u64>, endpoint: &Endpoint) {
-        let (virtual_ip, endpoint) = (self.near.address, endpoint.clone());
+        let virtual_ip = self.near.address;
+        let endpoint = endpoint.clone();
         self.near.edit(|table| {
             table.services.clear();
             table.instances =
@@ -127,8 +128,9 @@ impl Cluster {
 
 /// Gives the proxy with this configuration a certificate for the node `name`, with serial 1.
 pub(crate) fn issue(authority: &Credentials, config: &Config, name: &str, issued: SystemTime) {
-    let (key, keyring, identity) =
-        (HostKey::create().unwrap(), authority.keyring(), &Identity::Node(name.into()));
+    let key = HostKey::create().unwrap();
+    let keyring = authority.keyring();
+    let identity = &Identity::Node(name.into());
     let request = CertificateRequest { identity, public_key: key.public_key(), claims: &[1], issued };
     let certificate = keyring.signer().unwrap().sign(&request).unwrap();
     let bundle = CredentialBundle { certificate, keyring: keyring.public(), signed_epoch: None };
@@ -357,7 +359,9 @@ impl Load {
             for size in [0, 100, 200_000] {
                 let is_done = Arc::clone(&load.is_done);
                 load.clients.push(thread::spawn(move || {
-                    let (body, mut wire, mut sent) = ("x".repeat(size), Wire::open(from, to.into()), 0);
+                    let body = "x".repeat(size);
+                    let mut wire = Wire::open(from, to.into());
+                    let mut sent = 0;
                     while !is_done.load(SeqCst) {
                         if !wire.post(&body) {
                             wire = Wire::open(from, to.into());

@@ -15,7 +15,8 @@ use crate::harness::{
 #[test]
 fn names_are_visible_only_in_their_tenant_and_run() {
     let cluster = Cluster::start();
-    let (near, app) = (&cluster.near, cluster.near.serve());
+    let near = &cluster.near;
+    let app = cluster.near.serve();
     cluster.route(Http, &[&app.endpoint]);
     near.edit(|table| table.services[0].run = Some(1));
     let other_run = Task { run: 2, ..near.add_task(TENANT) };
@@ -47,7 +48,8 @@ fn the_node_of_a_task_checks_the_tenant_even_if_the_table_is_wrong() {
 #[test]
 fn queued_connections_keep_their_tenant_when_an_address_is_reused() {
     let cluster = Cluster::start();
-    let (near, app) = (&cluster.near, cluster.near.serve());
+    let near = &cluster.near;
+    let app = cluster.near.serve();
     cluster.route(Http, &[&app.endpoint]);
     let previous = near.add_task("other");
     let next = Task { attempt: AttemptId(1), tenant: TENANT.into(), ..previous.clone() };
@@ -85,10 +87,13 @@ fn a_task_on_the_host_network_exposes_only_its_own_ports() {
 
 #[test]
 fn both_peers_need_their_own_valid_certificates() {
-    let (mut cluster, foreign) = (Cluster::start(), Cluster::start());
-    let (app, caller) = (cluster.far.serve(), cluster.near.add_task(TENANT));
+    let mut cluster = Cluster::start();
+    let foreign = Cluster::start();
+    let app = cluster.far.serve();
+    let caller = cluster.near.add_task(TENANT);
     cluster.route_direct(TENANT, None, &app.endpoint);
-    let (now, year) = (SystemTime::now(), Duration::from_secs(365 * 24 * 3600));
+    let now = SystemTime::now();
+    let year = Duration::from_secs(365 * 24 * 3600);
     for own in ["near", "far"] {
         for (authority, name, issued) in [
             (&foreign.authority, own, now),
@@ -122,7 +127,8 @@ fn both_peers_need_their_own_valid_certificates() {
 #[test]
 fn revoking_a_node_closes_its_tunnels() {
     let mut cluster = Cluster::start();
-    let (app, caller) = (cluster.far.serve(), cluster.near.add_task(TENANT));
+    let app = cluster.far.serve();
+    let caller = cluster.near.add_task(TENANT);
     cluster.route_direct(TENANT, None, &app.endpoint);
     let mut inherited = cluster.near.connect(&caller);
     assert!(inherited.is_answered());
@@ -139,7 +145,8 @@ fn revoking_a_node_closes_its_tunnels() {
 #[test]
 fn a_bound_node_reaches_only_its_tenants() {
     let cluster = Cluster::start();
-    let (app, caller) = (cluster.far.serve(), cluster.near.add_task(TENANT));
+    let app = cluster.far.serve();
+    let caller = cluster.near.add_task(TENANT);
     cluster.route_direct(TENANT, None, &app.endpoint);
     for tenant in [TENANT, "other"] {
         cluster.far.edit(|table| table.peers.get_mut("near").unwrap().tenants = Some([tenant.into()].into()));
@@ -158,14 +165,16 @@ fn only_allowed_ports_are_published() {
 #[test]
 fn a_tenant_at_its_limit_affects_neither_others_nor_its_published_ports() {
     let cluster = Cluster::start();
-    let (near, app) = (&cluster.near, cluster.near.serve());
+    let near = &cluster.near;
+    let app = cluster.near.serve();
     cluster.route(Http, &[&app.endpoint]);
     near.edit(|table| {
         let mut other = Service { tenant: "other".into(), ready: Vec::new(), ..table.services[0].clone() };
         other.ports[0].publish = None;
         table.services.push(other);
     });
-    let (caller, other) = (near.add_task(TENANT), near.add_task("other"));
+    let caller = near.add_task(TENANT);
+    let other = near.add_task("other");
     let _flood = [(); CONNECTIONS_MAX + 1].map(|()| near.connect(&other));
     let mut held = [(); CONNECTIONS_MAX * 3 / 4].map(|()| near.connect(&caller));
     assert!(held.iter_mut().all(Wire::is_answered));

@@ -15,9 +15,11 @@ fn elect(node: &Node, term: u64, leader: Option<&Endpoint>) {
 #[test]
 fn a_later_term_at_either_end_closes_connections() {
     let cluster = Cluster::start();
-    let (near, far) = (&cluster.near, &cluster.far);
+    let near = &cluster.near;
+    let far = &cluster.far;
     for (host, informed) in [(near, near), (far, near), (far, far)] {
-        let (old, new) = (host.serve(), far.serve());
+        let old = host.serve();
+        let new = far.serve();
         cluster.route(Tcp, &[]);
         // The leader's node need not know of the election yet.
         elect(far, 1, None);
@@ -42,7 +44,8 @@ fn a_later_term_at_either_end_closes_connections() {
 #[test]
 fn a_later_term_ends_http_requests_in_progress() {
     let cluster = Cluster::start();
-    let ((old, listener), new) = (cluster.near.listen(), cluster.far.serve());
+    let (old, listener) = cluster.near.listen();
+    let new = cluster.far.serve();
     cluster.route(Http, &[]);
     elect(&cluster.near, 1, Some(&old));
     let mut client = cluster.near.connect_published();

@@ -157,7 +157,8 @@ fn keeps_unknown_run_dirs_unless_they_fill_the_disk() {
 
 #[test]
 fn leftovers_stay_limited_while_data_in_use_exceeds_the_quota() {
-    let (work, logs) = (Leftover::WorkFiles(AttemptHandle(1)), Leftover::Logs(AttemptHandle(2)));
+    let work = Leftover::WorkFiles(AttemptHandle(1));
+    let logs = Leftover::Logs(AttemptHandle(2));
     let mut finished = run_dirs(&[5]);
     finished.extend([
         (100, Leftover::Logs(AttemptHandle(1))),

@@ -24,7 +24,8 @@ impl Node {
         accept: impl Fn(&LogPart) -> Option<u64>,
     ) -> Vec<LogPart> {
         self.now_ms += UPLOAD_INTERVAL.0;
-        let (now, mut all) = (BootTime(self.now_ms), Vec::new());
+        let now = BootTime(self.now_ms);
+        let mut all = Vec::new();
         let attempt = |(n, dir): (u64, &&Path)| {
             (AttemptHandle(n), AttemptLocation { name: format!("{n}.t.0.1"), ..located(dir, finished) })
         };
@@ -59,7 +60,8 @@ fn accept_all(part: &LogPart) -> Option<u64> {
 
 #[test]
 fn uploads_complete_lines_immediately_and_partial_lines_after_delay() {
-    let (dir, mut node) = (tempdir().unwrap(), Node::default());
+    let dir = tempdir().unwrap();
+    let mut node = Node::default();
     segment(dir.path(), "stdout", 0, 0, b"one\ntw");
     assert_eq!(node.texts(dir.path(), false, accept_all), ["0:one\n"]);
     assert!(node.texts(dir.path(), false, accept_all).is_empty());
@@ -73,7 +75,8 @@ fn uploads_complete_lines_immediately_and_partial_lines_after_delay() {
 
 #[test]
 fn resends_unacknowledged_output_and_resumes_after_restart() {
-    let (dir, mut node) = (tempdir().unwrap(), Node::default());
+    let dir = tempdir().unwrap();
+    let mut node = Node::default();
     segment(dir.path(), "stdout", 0, 0, b"one\ntwo\n");
     assert_eq!(node.texts(dir.path(), false, |_| None), ["0:one\ntwo\n"]);
     assert_eq!(node.texts(dir.path(), false, |_| Some(4)), ["0:one\ntwo\n"]);
@@ -83,7 +86,8 @@ fn resends_unacknowledged_output_and_resumes_after_restart() {
 
 #[test]
 fn gap_ends_part_even_if_server_accepts_only_a_prefix() {
-    let (dir, mut node) = (tempdir().unwrap(), Node::default());
+    let dir = tempdir().unwrap();
+    let mut node = Node::default();
     segment(dir.path(), "stdout", 1, 10, b"one\npass");
     segment(dir.path(), "stdout", 3, 50, b"two\n");
     assert_eq!(node.texts(dir.path(), false, |_| Some(4)), ["10:one\npass"]);
@@ -92,14 +96,16 @@ fn gap_ends_part_even_if_server_accepts_only_a_prefix() {
 
 #[test]
 fn attempt_without_output_sends_nothing() {
-    let (dir, mut node) = (tempdir().unwrap(), Node::default());
+    let dir = tempdir().unwrap();
+    let mut node = Node::default();
     assert!(node.texts(dir.path(), true, accept_all).is_empty());
     assert!(node.shipper.waiting.is_empty());
 }
 
 #[test]
 fn noisy_attempt_uploads_continuously_without_starving_others() {
-    let (quiet, loud) = (tempdir().unwrap(), tempdir().unwrap());
+    let quiet = tempdir().unwrap();
+    let loud = tempdir().unwrap();
     segment(quiet.path(), "stdout", 0, 0, b"one\n");
     for stream in ["stdout", "stderr"] {
         segment(loud.path(), stream, 0, 0, &b"y\n".repeat(PART_BYTES_MAX));

@@ -93,7 +93,8 @@ impl UploadCursor {
 
     /// Records that the servers accepted the first `accepted` bytes of `part`.
     pub(super) fn advance(&mut self, part: &LogPart, accepted: u64) {
-        let (index, length) = (usize::from(part.stream() == LogStream::Stderr), part.data.len() as u64);
+        let index = usize::from(part.stream() == LogStream::Stderr);
+        let length = part.data.len() as u64;
         let accepted = if self.before_gap[index] { length } else { accepted.min(length) };
         let offsets = self.offsets.get_or_insert_default();
         offsets[index] = if part.last && accepted == length { DONE } else { part.offset + accepted };
@@ -112,7 +113,9 @@ impl UploadCursor {
         let mut part =
             LogPart { attempt: self.attempt.0, name, stream: wire.into(), offset, ..LogPart::default() };
         let mut reader = Reader::new(&self.location.dir, stream, offset).with_times();
-        let (mut data, mut buffer, mut gap_follows) = (Vec::new(), [0; 32 << 10], false);
+        let mut data = Vec::new();
+        let mut buffer = [0; 32 << 10];
+        let mut gap_follows = false;
         while data.len() < PART_BYTES_MAX && part.written_ms.len() < TIMESTAMPS_MAX && !gap_follows {
             match reader.read(&mut buffer)? {
                 Chunk::Data { bytes, written_ms, .. } => {

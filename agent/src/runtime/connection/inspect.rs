@@ -156,8 +156,8 @@ impl InspectHandler {
             return Err(unavailable("the command is empty".to_owned()));
         }
         tracing::info!(attempt = location.name, program = spec.command[0], "executing a command in a task");
-        let ((to_process, input), (output, mut from_process)) =
-            (mpsc::channel(QUEUE_CAPACITY), mpsc::channel(QUEUE_CAPACITY));
+        let (to_process, input) = mpsc::channel(QUEUE_CAPACITY);
+        let (output, mut from_process) = mpsc::channel(QUEUE_CAPACITY);
         let target = AttemptRef { name: &location.name, dir: &location.dir };
         let mut process = JoinSet::new();
         process.spawn(inspector.exec(target, spec, ExecChannels { input, output }));

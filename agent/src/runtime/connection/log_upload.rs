@@ -51,7 +51,8 @@ pub(crate) fn start(node: String, handle: AgentHandle, tasks: &Tasks) -> UploadC
 impl Uploader {
     /// Runs until the agent stops.
     async fn run(mut self) -> Option<()> {
-        let (mut shipper, mut cursor) = (Shipper::default(), 0);
+        let mut shipper = Shipper::default();
+        let mut cursor = 0;
         loop {
             let next_poll = Instant::now() + POLL_INTERVAL;
             let writers = self.handle.writers(cursor).await?;
@@ -96,7 +97,8 @@ impl Uploader {
     }
 
     async fn send(&self, channel: ServerChannel, compressed: Vec<u8>) -> Result<LogBatchReceipt, Status> {
-        let (mut client, mut next_channel) = (AgentsClient::new(channel), self.channel.clone());
+        let mut client = AgentsClient::new(channel);
+        let mut next_channel = self.channel.clone();
         let call = client.ship_logs(LogBatch { node: self.node.clone(), parts: compressed.into() });
         tokio::select! {
             biased;

@@ -60,17 +60,20 @@ impl Renewer {
         wait: bool,
     ) -> Result<bool, Box<dyn Error + Send + Sync>> {
         let key = HostKey::create()?;
-        let (certificate, public_key) = (keys.certificate_der().into(), key.public_key().to_vec().into());
+        let certificate = keys.certificate_der().into();
+        let public_key = key.public_key().to_vec().into();
         let request = RenewNodeRequest { certificate, public_key, wait };
         let reply = JoinClient::new(channel)
             .renew_node(request)
             .await
             .map_err(|status| status.message().to_owned())?;
         let RenewNodeReply { issued } = reply.into_inner();
-        let (renewer, keys) = (self.clone(), Arc::clone(keys));
+        let renewer = self.clone();
+        let keys = Arc::clone(keys);
         let store = move || -> Result<bool, Box<dyn Error + Send + Sync>> {
             let Some(issued) = issued else { return Ok(false) };
-            let (certificate, keyring) = (issued.certificate.to_vec(), Keyring::decode(&issued.keyring)?);
+            let certificate = issued.certificate.to_vec();
+            let keyring = Keyring::decode(&issued.keyring)?;
             keys.renew_node(&key, &CredentialBundle { certificate, keyring, signed_epoch: None })?;
             renewer.update_metric();
             Ok(true)

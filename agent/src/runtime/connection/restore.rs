@@ -26,8 +26,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// disk.
 pub(crate) fn save_signed_epoch(context: &ConnectionContext, metadata: &MetadataMap) {
     if context.bearer.epoch.observe(metadata) {
-        let (path, text) =
-            (context.data_dir.join(EPOCH_FILE), context.bearer.epoch.text().unwrap_or_default());
+        let path = context.data_dir.join(EPOCH_FILE);
+        let text = context.bearer.epoch.text().unwrap_or_default();
         spawn_blocking(move || {
             if let Err(error) = berth_durable::write_private_file(&path, text.as_bytes()) {
                 tracing::warn!(%error, "cannot save the cluster's signed epoch");
@@ -54,12 +54,14 @@ async fn try_to_send(
     let wanted = servers.recover_attempts(template.clone()).await?.into_inner();
     let Some(from) = wanted.from else { return Ok(()) };
     template.epoch = wanted.epoch;
-    let (disk, earlier) = (FsDisk::new(context.data_dir.clone()), BTreeSet::from_iter(wanted.earlier));
+    let disk = FsDisk::new(context.data_dir.clone());
+    let earlier = BTreeSet::from_iter(wanted.earlier);
     let read = move || {
         traces::read(&disk, |attempt| attempt.0 >= from || earlier.contains(&attempt.0), Now::read().wall)
     };
     let (recovered, volumes) = spawn_blocking(read).await??;
-    let (mut part, mut bytes) = (template.clone(), 0);
+    let mut part = template.clone();
+    let mut bytes = 0;
     for attempt in &recovered {
         let attempt = stored::write(attempt, wanted.feature_level);
         if bytes > 0 && bytes + attempt.len() > PART_BYTES {

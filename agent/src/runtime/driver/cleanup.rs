@@ -35,9 +35,12 @@ impl Driver {
         let is_due = self.cleanup_count.is_multiple_of(MEASURE_EVERY);
         self.cleanup_count += 1;
         let limited = deps.supervisor.disk_limited_dirs();
-        let (data_dir, users, started) =
-            (deps.config.data_dir.clone(), deps.supervisor.disk_users(), Instant::now());
-        let (handle, stop, stuck) = (deps.handle.clone(), deps.tasks.token(), deps.metrics.stuck());
+        let data_dir = deps.config.data_dir.clone();
+        let users = deps.supervisor.disk_users();
+        let started = Instant::now();
+        let handle = deps.handle.clone();
+        let stop = deps.tasks.token();
+        let stuck = deps.metrics.stuck();
         let work = move || {
             let stop = || stop.is_cancelled();
             let send = |input| tokio::runtime::Handle::current().block_on(handle.input(input));

@@ -73,7 +73,8 @@ mod tests {
         let mut command = add_examples(Cli::command());
         let cp =
             command.find_subcommand_mut("cp").expect("`cp` is a subcommand").render_long_help().to_string();
-        let (examples, rest) = (cp.find("Examples:").unwrap(), cp.find("To resume an interrupted").unwrap());
+        let examples = cp.find("Examples:").unwrap();
+        let rest = cp.find("To resume an interrupted").unwrap();
         assert!(examples < rest && cp.matches("Examples:").count() == 1, "{cp}");
     }
 }

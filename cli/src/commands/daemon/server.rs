@@ -98,7 +98,8 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) async fn run(self, _session: &Session) -> Result<Exit, Failure> {
-        let (config, finish_promotion) = (self.config.clone(), self.finish_promotion);
+        let config = self.config.clone();
+        let finish_promotion = self.finish_promotion;
         let loaded = config::load(config.as_deref(), self.flags())?.value;
         telemetry::init(&loaded.log).map_err(|error| Failure::other(error.to_string()))?;
         if finish_promotion {

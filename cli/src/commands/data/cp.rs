@@ -84,7 +84,8 @@ impl Cp {
         socket.set_read_timeout(Some(REDRAW_INTERVAL))?;
         let mut command = transfer_command(&dir)?;
         let mut child = command.env("BERTH_SOCK", &address).env("BERTH_OUTPUT", outputs_path).spawn()?;
-        let (mut tracker, mut buffer) = (Tracker::default(), [0; MESSAGE_MAX]);
+        let mut tracker = Tracker::default();
+        let mut buffer = [0; MESSAGE_MAX];
         let bar = if session.output.is_json() { None } else { Bar::new() };
         let status = loop {
             if let Some(status) = child.try_wait()? {

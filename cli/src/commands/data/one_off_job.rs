@@ -25,7 +25,8 @@ pub(crate) async fn run_once(
     configure: impl FnOnce(Submit) -> Submit,
     timeout: Option<Duration>,
 ) -> Result<Exit, Failure> {
-    let (tenant, name) = (spec.tenant.clone(), spec.name.clone());
+    let tenant = spec.tenant.clone();
+    let name = spec.name.clone();
     let submitted = client.submit(configure(Submit::spec(spec).start())).await?;
     let run = submitted.run.unwrap_or_default();
     let finished = match run_progress::follow(client, &run, timeout, session.output.is_json()).await? {

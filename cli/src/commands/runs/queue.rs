@@ -24,7 +24,8 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
-        let (client, limit) = (session.client()?, self.limit as usize);
+        let client = session.client()?;
+        let limit = self.limit as usize;
         if let Some(tenant) = &self.tenant {
             // Fail on a misspelled tenant instead of showing an empty queue.
             client.tenant(tenant).await?;

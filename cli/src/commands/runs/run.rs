@@ -120,7 +120,8 @@ pub(crate) fn suggest_retry(session: &Session, run: &RunView) {
         .as_ref()
         .is_some_and(|reason| !matches!(labels::reason_kind(reason), "succeeded" | "skipped"));
     if is_finished(run) && has_failed_tasks && !run.compacted {
-        let (id, newer) = (labels::short_id(&run.id), run.newer_version);
+        let id = labels::short_id(&run.id);
+        let newer = run.newer_version;
         let current = if newer > 0 {
             format!("   (add --current to use version {newer} of the job)")
         } else {

@@ -48,7 +48,8 @@ async fn find_index(client: &Client, run: &str, name: &str, item: &str) -> Resul
     {
         return Ok(index);
     }
-    let (mut all, mut found) = (tasks(None), None);
+    let mut all = tasks(None);
+    let mut found = None;
     while let Some(task) = all.try_next().await? {
         if task.value == item
             && let Some(first) = found.replace(task.index)

@@ -71,7 +71,8 @@ fn usage_between(before: &UsageReply, now: &UsageReply) -> Vec<TaskSample> {
     let earlier: HashMap<_, &Usage> =
         before.tasks.iter().filter_map(|task| Some((key(task), task.usage.as_ref()?))).collect();
     let rate = |task: &TaskUsage| {
-        let (now, before) = (task.usage.as_ref()?, earlier.get(&key(task))?);
+        let now = task.usage.as_ref()?;
+        let before = earlier.get(&key(task))?;
         let time = now.time_ms.checked_sub(before.time_ms).filter(|time| *time > 0)?;
         Some(now.cpu_ms.saturating_sub(before.cpu_ms) * 1000 / time)
     };

@@ -168,7 +168,9 @@ async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
         text += &format!("the job has {queued}: {}\n", escape(&events.wait_reason));
     }
     for batch in job_view.batches.iter().filter(|batch| batch.ended_ms.is_none()) {
-        let (kind, id, state) = (&batch.kind, batch.id, &batch.state);
+        let kind = &batch.kind;
+        let id = batch.id;
+        let state = &batch.state;
         text += &if matches!(state.as_str(), "paused" | "failed") {
             format!("{kind} {id} is {state}; run `berth batch resume {id}` to resume it\n")
         } else {
@@ -181,7 +183,8 @@ async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
             let Ok(upstream) = client.job(tenant, name, 1).await else { continue };
             text += &match upstream.runs.first() {
                 Some(run) => {
-                    let (date, status) = (units::timestamp(run.logical_date_ms), labels::run_status(run));
+                    let date = units::timestamp(run.logical_date_ms);
+                    let status = labels::run_status(run);
                     format!("  latest run of {tenant}/{name}, for {date}: {status}\n")
                 }
                 None => format!("  {tenant}/{name} has no runs\n"),
@@ -225,7 +228,8 @@ fn narrow_to_task(why: &mut WhyReply, task: &TaskView) {
     } else if let (Some(step), Some(wait)) = (why.steps.first_mut(), &task.wait)
         && labels::wait_kind(wait) != step.kind
     {
-        let (word, text) = (labels::wait_kind(wait).to_owned(), labels::wait(Some(wait), units::now_ms()));
+        let word = labels::wait_kind(wait).to_owned();
+        let text = labels::wait(Some(wait), units::now_ms());
         *step = WaitingStep { task: task.name.clone(), kind: word, text, ..WaitingStep::default() };
     }
 }

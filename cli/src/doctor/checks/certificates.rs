@@ -22,7 +22,8 @@ pub(super) fn check(survey: &Survey, now_ms: u64, findings: &mut Vec<Finding>) {
 }
 
 fn server_expiry(server: &Server) -> Option<Finding> {
-    let (id, now_ms) = (server.status.member_id, server.status.time_ms);
+    let id = server.status.member_id;
+    let now_ms = server.status.time_ms;
     let expires_ms =
         server.metric("berth_scheduler_certificate_expiry_timestamp_seconds").saturating_mul(1000);
     (expires_ms > 0 && expires_ms.saturating_sub(now_ms) < EXPIRES_SOON_MS).then(|| {

@@ -231,7 +231,8 @@ impl Merge {
     fn prepare_insert(&self, is_written: fn(&Field) -> bool) -> Result<PreparedStatement> {
         let names =
             Vec::from_iter(self.fields.iter().filter(|field| is_written(field)).map(|field| &field.name));
-        let (table, markers) = (self.table.quoted_name(), vec!["?"; names.len()].join(", "));
+        let table = self.table.quoted_name();
+        let markers = vec!["?"; names.len()].join(", ");
         self.client.prepare(&format!("INSERT INTO {table} ({}) VALUES ({markers})", quoted_list(names)))
     }
 

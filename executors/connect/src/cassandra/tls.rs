@@ -23,8 +23,8 @@ pub(super) fn config(connection: &Connection, nodes: &[&str]) -> Result<Option<A
         Some("disable") => return Ok(None),
         Some("require") => None,
         _ => {
-            let (mut roots, system) =
-                (RootCertStore::empty(), || rustls_native_certs::load_native_certs().certs);
+            let mut roots = RootCertStore::empty();
+            let system = || rustls_native_certs::load_native_certs().certs;
             roots.add_parsable_certificates(certificates(connection, "ca")?.unwrap_or_else(system));
             Some(roots)
         }

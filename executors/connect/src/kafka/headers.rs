@@ -11,8 +11,11 @@ use rdkafka::message::BorrowedMessage;
 
 /// Returns the name and the value of each header.
 pub(super) fn read<'a>(record: &'a BorrowedMessage<'_>) -> Vec<(&'a [u8], Option<&'a [u8]>)> {
-    let (mut all, mut headers) = (Vec::new(), ptr::null_mut());
-    let (mut name, mut value, mut size) = (ptr::null(), ptr::null(), 0);
+    let mut all = Vec::new();
+    let mut headers = ptr::null_mut();
+    let mut name = ptr::null();
+    let mut value = ptr::null();
+    let mut size = 0;
     // SAFETY: the record owns its headers and outlives the result. After a successful call, `name` is a C string,
     // and `value` is null or has `size` bytes.
     unsafe {

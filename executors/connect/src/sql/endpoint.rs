@@ -21,7 +21,8 @@ pub(super) struct Endpoint<'a> {
 impl Endpoint<'_> {
     pub(super) fn of(connection: &Connection, default_port: u16) -> Result<Endpoint<'_>> {
         let setting = |name: &str| connection.settings.get(name).map_or("", String::as_str);
-        let (text, user) = (setting("endpoint"), setting("account"));
+        let text = setting("endpoint");
+        let user = setting("account");
         let invalid = || Error::invalid(format!("invalid `endpoint` `{text}`; use HOST:PORT/DATABASE"));
         let (address, database) = text.split_once('/').ok_or_else(invalid)?;
         let (host, port) = match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {

@@ -34,7 +34,8 @@ impl Target {
             return Err(Error::invalid(format!("{name} is a view; write to a table")));
         }
         let existing = table.as_ref().map(|table| database.fields(table)).transpose()?.unwrap_or_default();
-        let (mut fields, mut added) = (Vec::new(), Vec::new());
+        let mut fields = Vec::new();
+        let mut added = Vec::new();
         for column in columns {
             let native = types.get(&column.name).map(String::as_str);
             let field = match catalog::find::<D>(&existing, &column.name) {
@@ -161,7 +162,8 @@ impl<D: Dialect> Staged<D> {
 
     /// Creates the table or adds its new columns. Must start the transaction, because Oracle commits here.
     fn define_table(&self) -> Result<Table> {
-        let (session, name) = (&self.database.session, &self.name);
+        let session = &self.database.session;
+        let name = &self.name;
         if self.target.table.is_none() {
             let definitions = catalog::definitions::<D>(&self.target.fields, "PRIMARY KEY");
             session.execute(&format!("CREATE TABLE {name} ({definitions})"))?;
@@ -201,8 +203,8 @@ impl<D: Dialect> Staged<D> {
             let on = same_key(&catalog::quote(&name.name), keys);
             session.execute(&format!("DELETE FROM {name} WHERE EXISTS (SELECT 1 FROM {keys} WHERE {on})"))?;
         }
-        let (on, others): (_, Vec<_>) =
-            (same_key("d", "s"), fields.iter().filter(|field| field.key.is_none()).collect());
+        let on = same_key("d", "s");
+        let others: Vec<_> = fields.iter().filter(|field| field.key.is_none()).collect();
         let set = join(others.iter().map(|field| format!("{0} = s.{0}", field.quoted())), ", ");
         let update =
             if others.is_empty() { String::new() } else { format!(" WHEN MATCHED THEN UPDATE SET {set}") };

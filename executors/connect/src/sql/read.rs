@@ -99,7 +99,8 @@ impl<'a, D: Dialect> Source<'a, D> {
         });
         let fields = fields.collect::<Result<Vec<_>>>()?;
 
-        let (mut conditions, mut parameters) = (Vec::new(), Vec::new());
+        let mut conditions = Vec::new();
+        let mut parameters = Vec::new();
         let mut compare = |field: &Field, operator: &str, bound: &str| {
             let bound = value::normalize(field, bound).ok_or_else(|| {
                 Error::invalid(format!(

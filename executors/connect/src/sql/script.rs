@@ -33,7 +33,8 @@ impl Receipts {
 
 /// Starts a transaction by inserting the receipt, or returns the outputs of the one that has committed it.
 pub(super) fn begin<D: Dialect>(database: &Database<D>, receipt: &str) -> Result<Option<String>> {
-    let (session, receipts) = (&database.session, Receipts::find(database)?);
+    let session = &database.session;
+    let receipts = Receipts::find(database)?;
     let Receipts { table, fields: [key, outputs] } = &receipts;
     database.ensure_table(table, &receipts.fields)?;
     let parameters = [Value::text(receipt)];

@@ -60,7 +60,8 @@ impl<D: Dialect> Staging<D> {
                 "a row has the wrong number of values; install the same release of both binaries",
             ));
         }
-        let (mut encoded, mut rejected) = (Vec::new(), BTreeMap::new());
+        let mut encoded = Vec::new();
+        let mut rejected = BTreeMap::new();
         for (index, row) in rows.iter().enumerate() {
             match self.encode(index, row) {
                 Ok(row) => encoded.push(row),
@@ -122,7 +123,8 @@ impl<D: Dialect> Staging<D> {
 
     /// Reads the inserted rows of a frame back, and deletes and rejects those that have changed.
     fn reject_altered(&self, rows: &[StagedRow], rejected: &mut BTreeMap<usize, String>) -> Result<()> {
-        let (session, number) = (&self.database.session, &self.fields[0]);
+        let session = &self.database.session;
+        let number = &self.fields[0];
         let condition = |operator| format!("{} {operator} {}", number.quoted(), D::parameter(number, 1));
         let values = join(self.fields.iter().map(D::select), ", ");
         let sql = format!(

@@ -23,7 +23,8 @@ impl TypeName {
         let (text, collation) =
             name.split_once(COLLATE).map_or((name, None), |(text, collation)| (text, Some(collation)));
         let mut is_plain = collation.is_none_or(is_word);
-        let (mut words, mut groups) = (Vec::new(), Vec::new());
+        let mut words = Vec::new();
+        let mut groups = Vec::new();
         for part in text.split_inclusive(')') {
             let outside = match part.strip_suffix(')').and_then(|part| part.split_once('(')) {
                 Some((outside, arguments)) => {

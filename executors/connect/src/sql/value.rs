@@ -117,7 +117,8 @@ pub(super) fn decimal(text: &str, scale: usize) -> Option<String> {
     let padded = [zeros.as_str(), &digits, &zeros].concat();
     let point = (zeros.len() + whole.len()).checked_add_signed(exponent.try_into().ok()?)?;
     let (whole, fraction) = padded.split_at_checked(point)?;
-    let (whole, fraction) = (whole.trim_start_matches('0'), fraction.trim_end_matches('0'));
+    let whole = whole.trim_start_matches('0');
+    let fraction = fraction.trim_end_matches('0');
     let sign = if mantissa.starts_with('-') && whole.len() + fraction.len() > 0 { "-" } else { "" };
     let point = if fraction.is_empty() && scale == 0 { "" } else { "." };
     Some(format!("{sign}{whole:0>1}{point}{fraction:0<scale$}"))

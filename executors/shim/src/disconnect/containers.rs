@@ -72,7 +72,8 @@ pub(crate) fn monitor(dir: &Path, socket: &Path) -> io::Result<()> {
             lock
         }
     };
-    let (boot_id, mut standby) = (boot_id()?, Standby::default());
+    let boot_id = boot_id()?;
+    let mut standby = Standby::default();
     let mut monitored: BTreeMap<PathBuf, MonitoredContainer> = BTreeMap::new();
     let mut last_active = Instant::now();
     while last_active.elapsed() < IDLE_TIMEOUT {
@@ -142,7 +143,9 @@ impl MonitoredContainer {
             None if !self.expired || self.stop.is_some() => return false,
             None => {}
         }
-        let (socket, record, grace) = (socket.to_owned(), self.record.clone(), self.timeout.grace());
+        let socket = socket.to_owned();
+        let record = self.record.clone();
+        let grace = self.timeout.grace();
         let stopping = move || stop_and_mark(socket, record, grace);
         // A failed spawn is retried on the next poll.
         self.stop = thread::Builder::new().spawn(stopping).ok();
@@ -211,7 +214,8 @@ mod tests {
     #[test]
     fn stops_and_marks_disconnected_container() {
         let home = tempfile::tempdir().unwrap();
-        let (timeouts, attempt) = (home.path().join("disconnect-timeouts"), home.path().join("attempt"));
+        let timeouts = home.path().join("disconnect-timeouts");
+        let attempt = home.path().join("attempt");
         fs::create_dir(&timeouts).unwrap();
         fs::create_dir(&attempt).unwrap();
         let contact = home.path().join("contact");

@@ -44,7 +44,8 @@ impl Watchdog {
     pub(crate) fn start(timeout: DisconnectTimeout, task: TaskProcesses) -> Watchdog {
         let shared = Arc::new(Shared::default());
         let thread = Pidfd::of_child(task.child.as_raw()).and_then(|child| {
-            let (shared, (keep_alive, shutdown)) = (Arc::clone(&shared), sync_channel(0));
+            let shared = Arc::clone(&shared);
+            let (keep_alive, shutdown) = sync_channel(0);
             let watch = move || watch(timeout, &child, &task, &shared, &shutdown).unwrap_or_default();
             Ok((keep_alive, thread::Builder::new().stack_size(STACK_BYTES).spawn(watch)?))
         });
@@ -108,8 +109,8 @@ mod tests {
     use crate::record::{DisconnectSpec, StopSpec};
 
     fn main_process(pid: i32) -> TaskProcesses {
-        let (child, stop) =
-            (nix::unistd::Pid::from_raw(pid), StopSpec { main_only: true, ..StopSpec::default() });
+        let child = nix::unistd::Pid::from_raw(pid);
+        let stop = StopSpec { main_only: true, ..StopSpec::default() };
         TaskProcesses { child, has_init: false, cgroups: CgroupSet::default(), stop }
     }
 

@@ -70,7 +70,8 @@ impl<'a> Relay<'a> {
             fcntl(file, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         }
         let pidfd = Pidfd::of_child(child.as_raw())?;
-        let (pending_input, input) = (Vec::new(), Some(input));
+        let pending_input = Vec::new();
+        let input = Some(input);
         Ok(Relay {
             client,
             child,
@@ -121,7 +122,8 @@ impl<'a> Relay<'a> {
 
     /// Polls until a source is ready. After the command has exited, times out quickly.
     fn wait(&self) -> io::Result<Vec<Source>> {
-        let (read, none) = (PollFlags::POLLIN, PollFlags::empty());
+        let read = PollFlags::POLLIN;
+        let none = PollFlags::empty();
         let client = if self.pending_input.is_empty() { read } else { none };
         let mut sources = vec![(Source::Client, PollFd::new(self.client.as_fd(), client))];
         if self.code.is_none() {

@@ -92,7 +92,8 @@ fn fetch(agent: &Agent, path: &Path, url: &str, sha256: &str) -> Result<PathBuf,
         fs::create_dir_all(parent).map_err(cannot_write)?;
     }
     let mut file = File::create(&partial).map_err(cannot_write)?;
-    let (mut hasher, mut buffer) = (Context::new(&SHA256), vec![0; BUFFER_BYTES]);
+    let mut hasher = Context::new(&SHA256);
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let count =
             body.read(&mut buffer).map_err(|error| failed(&format!("cannot fetch {url}"), &error, true))?;
@@ -185,7 +186,8 @@ mod tests {
     #[test]
     fn installs_file_only_if_checksum_matches() {
         let home = tempfile::tempdir().unwrap();
-        let (to, body) = (home.path().join("bin/tool"), b"#!/bin/sh\n".to_vec());
+        let to = home.path().join("bin/tool");
+        let body = b"#!/bin/sh\n".to_vec();
         let mismatch =
             download(&to, serve_once("200 OK", body.clone()), sha256(b"other"), false).unwrap_err();
         assert!(mismatch.text.contains("got sha256:") && !mismatch.retry_elsewhere, "{mismatch:?}");

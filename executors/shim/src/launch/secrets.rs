@@ -158,7 +158,8 @@ impl SecretDir {
         variables: &[(String, Vec<Part>)],
         user: Option<u32>,
     ) -> io::Result<PathBuf> {
-        let (values, file) = (self.values()?, self.files().join(ENVIRONMENT));
+        let values = self.values()?;
+        let file = self.files().join(ENVIRONMENT);
         let mut entries = Vec::new();
         for (name, parts) in variables {
             let entry = super::variable(name, &values.substitute(parts)?).map_err(io::Error::other)?;

@@ -122,7 +122,8 @@ impl Reader {
             index => index?,
         };
         // Use binary search, because the index can grow by one entry per second for many days.
-        let (mut at, mut length) = (None, None);
+        let mut at = None;
+        let mut length = None;
         let mut range = 0..index.metadata()?.len() / INDEX_ENTRY_BYTES as u64;
         while !range.is_empty() {
             let middle = range.start.midpoint(range.end);

@@ -14,7 +14,8 @@ fn writer(dir: &Path, segment_bytes: u64, segments: u64) -> Writer {
 /// Reads everything from `offset`. Returns the data, the total size of the gaps, and the final chunk.
 fn read_all(dir: &Path, offset: u64) -> (Vec<u8>, u64, Chunk) {
     let mut reader = Reader::new(dir, Stream::Stdout, offset);
-    let (mut bytes, mut gaps) = (Vec::new(), 0);
+    let mut bytes = Vec::new();
+    let mut gaps = 0;
     let mut buffer = [0; 100];
     loop {
         match reader.read(&mut buffer).unwrap() {

@@ -249,8 +249,8 @@ impl DisconnectSpec {
 
     pub(super) fn from_fields(fields: &Fields) -> Result<Option<DisconnectSpec>, Error> {
         let Some(timeout_ms) = fields.get("disconnect_timeout")? else { return Ok(None) };
-        let (grace_ms, contact) =
-            (fields.require("disconnect_grace")?, fields.require("disconnect_contact")?);
+        let grace_ms = fields.require("disconnect_grace")?;
+        let contact = fields.require("disconnect_contact")?;
         Ok(Some(DisconnectSpec { timeout_ms, grace_ms, contact }))
     }
 }

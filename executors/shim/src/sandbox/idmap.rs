@@ -121,7 +121,8 @@ impl IdMapping {
 /// Returns a `uid_map` that swaps two IDs and maps all others to themselves. Each line has the first on-disk
 /// ID, the first visible ID and a count.
 fn swap_map(one: u32, other: u32) -> String {
-    let (low, high) = (one.min(other), one.max(other));
+    let low = one.min(other);
+    let high = one.max(other);
     let same = |from: u32, to: u32| (from, from, to.saturating_sub(from));
     let middle = same(low.saturating_add(1), high);
     let lines = if low == high {

@@ -90,7 +90,8 @@ fn unpack(layout: &Path, manifest: &Value, root: &Path, unpacked: &Path) -> io::
     }
     let work = unpacked.join("new");
     remove(&work)?;
-    let (layer, staging) = (work.join("layer"), work.join("root"));
+    let layer = work.join("layer");
+    let staging = work.join("root");
     let result = list(&manifest["layers"]).try_for_each(|entry| {
         // Add the error kind, because a `tar` error alone names only the archive entry.
         let with_kind = |error: io::Error| io::Error::other(format!("{error}: {}", error.kind()));
@@ -122,7 +123,8 @@ fn merge(layer: &Path, lower: &Path, depth: usize) -> io::Result<()> {
         remove(&lower.join(name))?;
     }
     for name in names.iter().filter(|name| whiteout_target(name).is_none()) {
-        let (from, to) = (layer.join(name), lower.join(name));
+        let from = layer.join(name);
+        let to = lower.join(name);
         if fs::symlink_metadata(&from)?.is_dir() {
             merge(&from, &to, depth + 1)?;
         } else {
@@ -145,7 +147,9 @@ fn remove(path: &Path) -> io::Result<()> {
 fn blob(layout: &Path, entry: &Value) -> io::Result<PathBuf> {
     let digest = entry["digest"].as_str().unwrap_or_default();
     let path = layout.join("blobs").join(digest.replace(':', "/"));
-    let (mut file, mut hasher, mut buffer) = (open(&path)?, Context::new(&SHA256), vec![0; 16 << 10]);
+    let mut file = open(&path)?;
+    let mut hasher = Context::new(&SHA256);
+    let mut buffer = vec![0; 16 << 10];
     while let count @ 1.. = file.read(&mut buffer)? {
         hasher.update(&buffer[..count]);
     }

@@ -47,7 +47,8 @@ pub(crate) fn run(task: Pid, stop: StopSpec, status: BorrowedFd<'_>, null: Borro
     let _ = dup2_stdout(null);
     let _ = dup2_stderr(null);
     sys::close_others(3, Some(status));
-    let (mut stopping, mut exit) = (false, None);
+    let mut stopping = false;
+    let mut exit = None;
     loop {
         match SigSet::all().wait() {
             Ok(Signal::SIGTERM) if stopping => {}

@@ -236,7 +236,9 @@ mod tests {
         const AND: u32 = libc::BPF_ALU | libc::BPF_AND | libc::BPF_K;
         const EQUALS: u32 = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
         const RETURN: u32 = libc::BPF_RET | libc::BPF_K;
-        let (program, mut at, mut value) = (program(), 0, 0);
+        let program = program();
+        let mut at = 0;
+        let mut value = 0;
         loop {
             let sock_filter { code, jt, jf, k } = program[at];
             let jump = |holds| usize::from(if holds { jt } else { jf });

@@ -127,8 +127,8 @@ impl WarmSandbox {
         }
         let progress = socket::bind(Path::new(".")).ok()?;
         let shim_pid_ns = File::open("/proc/self/ns/pid").ok()?;
-        let ((keep_alive_reader, keep_alive), (mut ready_reader, ready_writer)) =
-            (io::pipe().ok()?, io::pipe().ok()?);
+        let (keep_alive_reader, keep_alive) = io::pipe().ok()?;
+        let (mut ready_reader, ready_writer) = io::pipe().ok()?;
         let init = sys::clone_process(Namespaces::PidAndMount, None, || {
             let _ = set_pdeathsig(Signal::SIGKILL);
             if root.enter().is_ok() && (&ready_writer).write(b"r").is_ok() {

@@ -162,7 +162,8 @@ impl Shim<'_> {
         resources: Resources,
     ) -> io::Result<bool> {
         let Resources { control, progress, mut run, exit } = resources;
-        let (started_ms, started_boot_ms) = (clock::wall_ms(), clock::boot_ms());
+        let started_ms = clock::wall_ms();
+        let started_boot_ms = clock::boot_ms();
         notify_agent(&format!("started {started_ms}"));
         let child = task.child.as_raw();
         let mut supervisor = Supervisor::new(spec, task, control, progress, &self.sigchld);
@@ -173,7 +174,9 @@ impl Shim<'_> {
             }
             // The child has not been reaped, so its PID is still valid.
             let written = Process::from_pid(child).and_then(|task| {
-                let (shim, boot_id, cgroups) = (self.process, spec.boot_id.clone(), spec.cgroups.clone());
+                let shim = self.process;
+                let boot_id = spec.boot_id.clone();
+                let cgroups = spec.cgroups.clone();
                 // No fsync is needed. While the shim is alive, its lock proves that the task started. After a
                 // host crash, the agent relies on the boot ID in its journal instead.
                 run.write_all(

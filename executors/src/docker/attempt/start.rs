@@ -44,7 +44,8 @@ impl Attempt {
         match result {
             Ok(started) => {
                 self.container_record(Some(started)).update(&self.launch.dir);
-                let (attempt, ports) = (self.launch.attempt, self.ports.clone());
+                let attempt = self.launch.attempt;
+                let ports = self.ports.clone();
                 self.shared.emit(Event::Started { attempt, at: started, ports }).await?;
                 self.watch(Some(started)).await
             }
@@ -122,7 +123,8 @@ impl Attempt {
         match self.launch.params.runtime.network {
             Some(Network::None) => Ok("none"),
             Some(Network::Host) if may_use_host => {
-                let (registry, launch) = (self.shared.config.registry.clone(), self.launch.clone());
+                let registry = self.shared.config.registry.clone();
+                let launch = self.launch.clone();
                 let reserving = spawn_blocking(move || launch.reserve_host_ports(registry.as_deref()));
                 reserving.await.expect("the blocking task does not panic").map_err(Error::Rights)?;
                 Ok("host")
@@ -157,7 +159,8 @@ impl Attempt {
             io::ErrorKind::AlreadyExists => Error::StartedBefore,
             _ => Error::ContainerRecord(error),
         })?;
-        let (engine, config) = (&self.shared.engine, &self.shared.config);
+        let engine = &self.shared.engine;
+        let config = &self.shared.config;
         // Refer to the image by ID from here on, because a tag can move at any time.
         let id = found
             .id
@@ -173,12 +176,15 @@ impl Attempt {
             config.devices.allocate(Kind::Docker, self.launch.attempt, &self.launch.params.resources)?;
         let writable = Writable::of(&self.launch).map_err(Error::ContainerRecord)?;
         let user = User::of(&self.launch);
-        let (store, launch) = (config.secrets.clone(), self.launch.clone());
+        let store = config.secrets.clone();
+        let launch = self.launch.clone();
         let secrets = spawn_blocking(move || store.prepare(&launch))
             .await
             .expect("the blocking task does not panic")?;
-        let (wanted, files) = (writable.clone(), self.launch.params.files.clone());
-        let (secret_dir, variables) = (secrets.clone(), self.launch.params.secret_env.clone());
+        let wanted = writable.clone();
+        let files = self.launch.params.files.clone();
+        let secret_dir = secrets.clone();
+        let variables = self.launch.params.secret_env.clone();
         let project = staging::project(&config.uploads, &self.launch);
         let has_project = project.is_some();
         let preparing = spawn_blocking(move || {
@@ -247,7 +253,8 @@ impl Attempt {
 
     /// Connects the started container to services, or else removes it.
     async fn attach(&self, plan: EndpointPlan, running: Option<RunningContainer>) -> Result<(), Error> {
-        let (registry, launch) = (self.shared.config.registry.clone(), self.launch.clone());
+        let registry = self.shared.config.registry.clone();
+        let launch = self.launch.clone();
         let attaching = spawn_blocking(move || {
             networks::isolate_bridge_ports();
             plan.attach(registry.as_deref(), &launch, running)
@@ -295,8 +302,10 @@ impl Attempt {
             .iter()
             .filter_map(|mount| mount.target.as_ref())
             .chain(&self.launch.params.container.tmpfs);
-        let (occupied, work_dir) = (Vec::from_iter(occupied.map(PathBuf::from)), PathBuf::from(work_dir));
-        let (paths, dir) = (self.shared.config.policy.host_paths_for(&self.launch), self.launch.dir.clone());
+        let occupied = Vec::from_iter(occupied.map(PathBuf::from));
+        let work_dir = PathBuf::from(work_dir);
+        let paths = self.shared.config.policy.host_paths_for(&self.launch);
+        let dir = self.launch.dir.clone();
         spawn_blocking(move || host_paths::mounts(&paths, &dir, &work_dir, &occupied))
             .await
             .expect("the blocking task does not panic")
@@ -307,7 +316,9 @@ impl Attempt {
         if self.launch.params.volumes.is_empty() && config.policy.writable_paths.is_empty() {
             return Ok(volumes::StagingMounts::default());
         }
-        let (config, policy, launch) = (config.volumes.clone(), config.policy.clone(), self.launch.clone());
+        let policy = config.policy.clone();
+        let config = config.volumes.clone();
+        let launch = self.launch.clone();
         let mounting = spawn_blocking(move || {
             policy.create_tenant_dirs(&launch);
             volumes::StagingMounts::create(&config, &launch, user, &policy.writable_paths_for(&launch))

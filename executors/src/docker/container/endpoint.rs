@@ -42,7 +42,8 @@ impl EndpointPlan {
         if network == "none" && launch.service_ports().next().is_some() {
             return Err("cannot open `ports` for a container without a network".to_owned());
         }
-        let (is_bridged, is_root) = (network == engine::NETWORK, launch.user().is_some());
+        let is_bridged = network == engine::NETWORK;
+        let is_root = launch.user().is_some();
         let env = body.env.get_or_insert_default();
         env.extend(launch.service_ports().map(|port| format!("{}={}", port.env_name(), port.port)));
         let mut plan = EndpointPlan { is_private: is_bridged && is_root, ports: launch.declared_ports() };

@@ -68,7 +68,9 @@ pub(crate) trait ImageFiles {
     async fn entry(&mut self, path: &Path) -> Result<Entry, Error>;
 
     async fn resolve(&mut self, path: &Path) -> Result<Resolved, Error> {
-        let (mut rest, mut path, mut detours) = (path.to_owned(), PathBuf::from("/"), Vec::new());
+        let mut rest = path.to_owned();
+        let mut path = PathBuf::from("/");
+        let mut detours = Vec::new();
         // The entries of the components of `path`.
         let mut entries: Vec<Entry> = Vec::new();
         loop {

@@ -111,7 +111,8 @@ mod tests {
     #[test]
     fn enters_the_working_directory_and_searches_the_path() {
         let home = tempfile::tempdir().unwrap();
-        let (init, dir) = (installed(home.path()), home.path().join("new/dir"));
+        let init = installed(home.path());
+        let dir = home.path().join("new/dir");
         let enter = |dir: &Path, command: &[&str]| -> Output {
             Command::new(&init)
                 .arg("enter")
@@ -135,7 +136,8 @@ mod tests {
     #[test]
     fn replaces_placeholders_with_secret_variables() {
         let home = tempfile::tempdir().unwrap();
-        let (init, file) = (installed(home.path()), home.path().join("environment"));
+        let init = installed(home.path());
+        let file = home.path().join("environment");
         let run = || {
             let mut command = Command::new(&init);
             command.args(["enter", "/", "/bin/sh", "-c", "echo \"$A|$AB|$B\""]);

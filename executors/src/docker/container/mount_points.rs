@@ -57,8 +57,8 @@ pub(crate) fn list(
         return Err(Error::TooManyVolumes);
     }
     let bind = |mount: &Mount| {
-        let (source, target) =
-            (mount.source.as_deref().unwrap_or_default(), mount.target.as_deref().unwrap_or_default());
+        let source = mount.source.as_deref().unwrap_or_default();
+        let target = mount.target.as_deref().unwrap_or_default();
         let is_volume = launch.params.volumes.iter().any(|volume| volume.path == target);
         MountPoint {
             path: target.into(),
@@ -120,7 +120,8 @@ struct Placed {
 impl Placed {
     /// Returns `true` if this path is harmless whether or not the engine mounts `other` first.
     fn is_safe_with(&self, other: &Placed) -> bool {
-        let (point, dir) = (&self.point, &other.resolved.path);
+        let point = &self.point;
+        let dir = &other.resolved.path;
         if point.path == other.point.path || !self.resolved.enters(dir) {
             return true;
         }

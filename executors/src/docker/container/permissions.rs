@@ -170,7 +170,8 @@ impl User {
     /// Writes a passwd file. Images have no entry for the run's user, and software such as PostgreSQL and
     /// Spark fails without a user name and a home directory.
     pub(crate) fn write_passwd(self, path: &Path, home: &Path) -> io::Result<()> {
-        let (User { id, group }, home) = (self, home.display());
+        let User { id, group } = self;
+        let home = home.display();
         let defaults = "root:x:0:0::/root:/bin/sh\nnobody:x:65534:65534::/nonexistent:/bin/false";
         fs::write(path, format!("berth:x:{id}:{group}::{home}:/bin/sh\n{defaults}\n"))?;
         fs::set_permissions(path, Permissions::from_mode(0o644))

@@ -150,7 +150,8 @@ fn mount_mapped(
 /// `data` is inside the shared directory `share`. The container must not read the agent's data, and without
 /// this mount it could not traverse `data` to reach its own directory.
 fn mask_data_dir(data: &Path, share: &Path, dir: &Path) -> Option<Mount> {
-    let (data, real) = (data.canonicalize().ok()?, share.canonicalize().ok()?);
+    let data = data.canonicalize().ok()?;
+    let real = share.canonicalize().ok()?;
     let relative = data.strip_prefix(real).ok().filter(|relative| *relative != Path::new(""))?;
     // Errors are ignored here, because the engine rejects the container if this directory is missing.
     let empty = dir.join("cover");

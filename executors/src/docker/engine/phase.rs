@@ -49,7 +49,8 @@ pub(crate) fn parse_phase(response: ContainerInspectResponse) -> Phase {
 /// Finds a container's init process. If the agent itself runs in a container, the PID may refer to another
 /// process, so check that it is in the container's cgroup.
 fn init(id: Option<&str>, pid: Option<i64>) -> Option<Process> {
-    let (id, pid) = (id?, i32::try_from(pid?).ok()?);
+    let id = id?;
+    let pid = i32::try_from(pid?).ok()?;
     let init = Process::from_pid(pid).ok()?;
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     (!id.is_empty() && groups.contains(id)).then_some(init)

@@ -25,7 +25,8 @@ pub(super) fn region(connection: &Connection) -> &str {
 
 /// Exchanges the connection's access key for the temporary credentials of its `role`.
 pub(super) fn assume_role(connection: &Connection, client: &TokenClient) -> Result<TokenSecret, Error> {
-    let (key, region) = (access_key(Auth::AssumeRole, connection)?, region(connection));
+    let key = access_key(Auth::AssumeRole, connection)?;
+    let region = region(connection);
     let mut form = format!("Action=AssumeRole&Version=2011-06-15&RoleSessionName={SESSION_NAME}");
     for (parameter, setting) in [("RoleArn", "role"), ("ExternalId", "external_id")] {
         if let Some(value) = connection.get(setting) {

@@ -98,7 +98,8 @@ fn aws_credential(key_id: &str, secret_key: &str, token: Option<&str>) -> Result
     if secret_key.is_empty() || !is_printable(key_id) || !token.is_none_or(is_printable) {
         return Err(malformed("an access key ID with its secret access key"));
     }
-    let (key_id, secret_key) = (key_id.to_owned(), secret_key.to_owned());
+    let key_id = key_id.to_owned();
+    let secret_key = secret_key.to_owned();
     Ok(AwsCredential { key_id, secret_key, token: token.map(str::to_owned) })
 }
 

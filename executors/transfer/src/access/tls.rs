@@ -145,7 +145,8 @@ impl Tls {
             .with_danger_accept_invalid_certs(self.mode != TlsMode::Verify);
         let mut files = vec![roots];
         if let Some(client) = &self.client {
-            let (chain, key) = (private_file(&to_pem(&client.chain))?, private_file(&client.key_pem)?);
+            let chain = private_file(&to_pem(&client.chain))?;
+            let key = private_file(&client.key_pem)?;
             let identity = mysql::ClientIdentity::new(chain.path().to_owned(), key.path().to_owned());
             options = options.with_client_identity(Some(identity));
             files.extend([chain, key]);

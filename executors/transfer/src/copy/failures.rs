@@ -61,7 +61,8 @@ impl Failures {
     pub(super) fn to_error(&self, has_successes: bool) -> Error {
         let kind =
             self.kind.filter(|kind| !has_successes || *kind == Kind::Conflict).unwrap_or(Kind::Rejected);
-        let (count, named) = (self.reasons.count(), self.reasons.examples());
+        let count = self.reasons.count();
+        let named = self.reasons.examples();
         let others = if has_successes { " (all others were copied)" } else { "" };
         let message = match count.as_str() {
             "1" => format!("{named}{others}"),

@@ -37,7 +37,8 @@ impl Transfer<'_> {
         if self.options.mirror.is_none() || !(entry.is_dir() || self.is_in_shard(entry)) {
             return Ok(());
         }
-        let (surplus, files) = (&mut found.surplus, u64::from(!entry.is_dir()));
+        let surplus = &mut found.surplus;
+        let files = u64::from(!entry.is_dir());
         surplus.total += files;
         match obstruction(entry).filter(|_| is_unreadable(entry)) {
             Some(error) if self.filter.matches(entry)? => pass.work.reject(entry, &error),
@@ -51,7 +52,8 @@ impl Transfer<'_> {
 
     /// Returns the error for a deletion that the options do not allow.
     pub(super) fn deletion_error(&self, found: &Findings) -> Option<Error> {
-        let (Surplus { files, total, .. }, percent) = (&found.surplus, self.options.mirror?);
+        let Surplus { files, total, .. } = &found.surplus;
+        let percent = self.options.mirror?;
         if *files > 0 && !found.has_files && !self.options.allow_empty {
             return Some(empty_source_error("mirror", self.spec));
         }
@@ -96,7 +98,8 @@ impl Transfer<'_> {
         }
         let sink = &self.endpoints.sink;
         // The directories above the current entry. Each is deleted after its contents.
-        let (mut removed, mut dirs) = (Removed::default(), Vec::<Entry>::new());
+        let mut removed = Removed::default();
+        let mut dirs = Vec::<Entry>::new();
         for entry in std::mem::take(&mut found.surplus.entries).finish()? {
             let entry = entry?;
             if !selects(&entry) {

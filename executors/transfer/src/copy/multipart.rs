@@ -194,7 +194,8 @@ impl<'a> MultipartFile<'a> {
             self.sums.lock().unwrap_or_else(PoisonError::into_inner).values().copied().collect();
         let Some(sum) = self.checksum.filter(|sum| !sum.is_sum_of(sums)) else { return Ok(Some(())) };
         'readings: for round in 1..=MAX_CORRUPTION_ATTEMPTS {
-            let (mut verifier, mut agrees) = (sum.verifier(), round > 1);
+            let mut verifier = sum.verifier();
+            let mut agrees = round > 1;
             if self.parts.needs_md5() {
                 self.md5.start();
             }

@@ -87,8 +87,8 @@ impl Transfer<'_> {
             return Err(tally.failures.to_error(false));
         }
         let planned = planned.0.into_inner().unwrap_or_else(PoisonError::into_inner);
-        let (rejection, surplus) =
-            (self.deletion_error(&found).map(|error| error.message), found.surplus.files);
+        let rejection = self.deletion_error(&found).map(|error| error.message);
+        let surplus = found.surplus.files;
         let others = |prefix: &str, count: u64| {
             let more = count.saturating_sub(MAX_LISTED as u64);
             (more > 0).then(|| format!("{prefix}{more} more"))
@@ -109,7 +109,9 @@ impl Transfer<'_> {
 
     /// Reads files briefly, as a transfer would, and returns the throughput in bytes per second.
     fn sample_throughput(&self, files: &[Entry]) -> Result<Option<u64>, Error> {
-        let (next, bytes, started) = (AtomicUsize::new(0), AtomicU64::new(0), Instant::now());
+        let next = AtomicUsize::new(0);
+        let bytes = AtomicU64::new(0);
+        let started = Instant::now();
         let work = || -> Result<(), Error> {
             let mut buffer = Vec::new();
             while let Some(file) = files.get(next.fetch_add(1, Relaxed)) {
@@ -128,7 +130,8 @@ impl Transfer<'_> {
             let workers: Vec<_> = (0..self.workers()).map(|_| scope.spawn(work)).collect();
             workers.into_iter().try_for_each(|worker| worker.join().unwrap_or(Ok(())))
         })?;
-        let (bytes, elapsed_ms) = (bytes.load(Relaxed), started.elapsed().as_millis().max(1));
+        let bytes = bytes.load(Relaxed);
+        let elapsed_ms = started.elapsed().as_millis().max(1);
         Ok((bytes > 0)
             .then(|| u64::try_from(u128::from(bytes) * 1000 / elapsed_ms).unwrap_or(u64::MAX).max(1)))
     }

@@ -224,7 +224,8 @@ proptest! {
         changes in proptest::collection::vec((0usize..30, 0usize..6000), 0..6),
         at_once in 1usize..8,
     ) {
-        let (source, sink) = (Store::default(), Store::default());
+        let source = Store::default();
+        let sink = Store::default();
         for (at, size) in sizes.iter().enumerate() {
             source.add(&format!("d{}/f{at}", at % 3), content(at as u64, *size));
         }
@@ -266,7 +267,8 @@ proptest! {
         }),
         crash_points in proptest::collection::vec(0i64..60, 0..6),
     ) {
-        let (source, sink) = (Store::default(), Store::default());
+        let source = Store::default();
+        let sink = Store::default();
         for (at, size) in sizes.iter().enumerate() {
             source.add(&format!("f{at}"), content(at as u64, *size));
         }
@@ -278,7 +280,8 @@ proptest! {
                 let _ = copy(&source, &sink, *calls_left, &options(index)).0;
             }
         }
-        let (mut files, mut bytes) = (0, 0);
+        let mut files = 0;
+        let mut bytes = 0;
         // Run the first task last.
         for index in order.into_iter().filter(|index| *index > 0).chain([0]) {
             let (result, counts) = copy(&source, &sink, i64::MAX, &options(index));
@@ -295,7 +298,8 @@ proptest! {
 
 #[test]
 fn first_shard_uploads_parts_of_missing_shards() {
-    let (source, sink) = (Store::default(), Store::default());
+    let source = Store::default();
+    let sink = Store::default();
     (0..9).for_each(|n| source.add(&format!("f{n}"), content(n, 20_000)));
     let options = Options { shard: Some(Shard { index: 0, count: 3 }), ..Options::default() };
     let summary = copy(&source, &sink, i64::MAX, &options).0.unwrap();
@@ -305,7 +309,8 @@ fn first_shard_uploads_parts_of_missing_shards() {
 
 #[test]
 fn mirror_respects_deletion_limit() {
-    let (source, sink) = (Store::default(), Store::default());
+    let source = Store::default();
+    let sink = Store::default();
     (0..10).for_each(|n| source.add(&format!("f{n}"), vec![n]));
     let options = Options { mirror: Some(10), exclude: vec!["*.log".into()], ..Options::default() };
     copy(&source, &sink, i64::MAX, &options).0.unwrap();
@@ -337,7 +342,8 @@ fn compares_listings_in_any_order() {
 
 #[test]
 fn plan_reports_deletion_limit_and_truncates_listing() {
-    let (source, sink) = (Store::default(), Store::default());
+    let source = Store::default();
+    let sink = Store::default();
     (0..120).for_each(|n| source.add(&format!("new{n}"), vec![n]));
     (0..111).for_each(|n| sink.add(&format!("old{n}"), vec![n]));
     let plan = |percent| {
@@ -366,12 +372,14 @@ fn plan_reports_deletion_limit_and_truncates_listing() {
 
 #[test]
 fn verification_by_data_version_needs_no_source() {
-    let (source, sink) = (Store::default(), Store::default());
+    let source = Store::default();
+    let sink = Store::default();
     (0..9).for_each(|n| source.add(&format!("f{n}"), content(n, 3000)));
     let options = Options::default();
     copy(&source, &sink, i64::MAX, &options).0.unwrap();
     let ends = Endpoints { source: Box::new(source.clone()), sink: Box::new(sink.clone()), renamed: None };
-    let (spec, counts) = (spec(options), Counts::default());
+    let spec = spec(options);
+    let counts = Counts::default();
     let transfer = Transfer { part_size: SMALL_PART, ..Transfer::new(&ends, &spec, &counts).unwrap() };
     let verification = transfer.verify(&sink, true).unwrap();
     assert_eq!((verification.files, verification.bytes), (9, 27_000));
@@ -385,7 +393,8 @@ fn verification_by_data_version_needs_no_source() {
 
 #[test]
 fn shards_together_respect_deletion_limit() {
-    let (source, sink) = (Store::default(), Store::default());
+    let source = Store::default();
+    let sink = Store::default();
     (0..100).for_each(|n| source.add(&format!("f{n}"), vec![n]));
     copy(&source, &sink, i64::MAX, &Options::default()).0.unwrap();
     source.state().objects.retain(|name, _| name.len() < 3);
@@ -400,7 +409,8 @@ fn shards_together_respect_deletion_limit() {
 
 #[test]
 fn overwrite_never_preserves_existing_files() {
-    let (source, sink) = (Store::default(), Store::default());
+    let source = Store::default();
+    let sink = Store::default();
     source.add("a", vec![1]);
     sink.add("a", vec![2]);
     let never = Options { replace: false, ..Options::default() };
@@ -427,7 +437,8 @@ fn verification_fails_when_no_file_is_readable() {
 
     let sink = Box::new(crate::store::files::Files::dir("/unused"));
     let ends = Endpoints { source: Box::new(Unreadable), sink, renamed: None };
-    let (options, counts) = (Options::default(), Counts::default());
+    let options = Options::default();
+    let counts = Counts::default();
     let result = Transfer::new(&ends, &spec(options), &counts).unwrap().verify(&Unreadable, false);
     assert_eq!(result.unwrap_err().kind, Kind::Unavailable);
 }

@@ -95,7 +95,8 @@ impl Transfer<'_> {
         if rejections.is_empty() {
             return Ok(*verification);
         }
-        let (count, named) = (rejections.count(), rejections.examples());
+        let count = rejections.count();
+        let named = rejections.examples();
         let help = "to repair a file, delete it at the destination and run the transfer again";
         let text = format!("{count} of the files at the destination failed verification:\n  {named}\n{help}");
         Err(Error::new(Kind::Rejected, text))
@@ -265,7 +266,8 @@ impl Transfer<'_> {
         if source.is_some_and(|source| source.size != copied.size) {
             return Err(difference("size differs"));
         }
-        let (mut digest, mut at) = (blake3::Hasher::new(), 0);
+        let mut digest = blake3::Hasher::new();
+        let mut at = 0;
         while at < copied.size {
             shutdown::check()?;
             // The two sides share the memory of one part.

@@ -119,7 +119,8 @@ impl<'a> Transfer<'a> {
 
     /// Lets the destination fetch the file itself. Returns `None` if that is not possible.
     fn copy_server_side(&self, job: &FileJob) -> Result<Option<JobOutcome>, Error> {
-        let (from, sink) = (&self.endpoints.source, &self.endpoints.sink);
+        let from = &self.endpoints.source;
+        let sink = &self.endpoints.sink;
         // A service does not observe the rate limit, and other shards upload the parts of a split file.
         let is_allowed = self.options.server_side != ServerSide::Never
             && self.options.rate == 0
@@ -165,7 +166,8 @@ impl<'a> Transfer<'a> {
     }
 
     fn begin(&self, job: FileJob) -> Result<MultipartFile<'a>, Error> {
-        let (named, shard) = (self.at_destination(job.source.clone()), self.shard_of(&job.source).1);
+        let named = self.at_destination(job.source.clone());
+        let shard = self.shard_of(&job.source).1;
         let checksum = self.endpoints.source.checksum(&job.source)?;
         MultipartFile::begin(&*self.endpoints.sink, job, &named, checksum, self.part_size, shard)
     }

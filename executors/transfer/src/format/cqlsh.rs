@@ -13,7 +13,8 @@ const MAX_DEPTH: usize = 64;
 
 /// Removes the CSV writer's escapes from a field without quotes. Returns `None` if one is invalid.
 pub(super) fn unescape_field(field: &str, quote: char) -> Option<String> {
-    let (mut text, mut chars) = (String::with_capacity(field.len()), field.chars());
+    let mut text = String::with_capacity(field.len());
+    let mut chars = field.chars();
     while let Some(c) = chars.next() {
         text.push(if c == '\\' { chars.next().filter(|next| ['\\', quote].contains(next))? } else { c });
     }
@@ -22,7 +23,8 @@ pub(super) fn unescape_field(field: &str, quote: char) -> Option<String> {
 
 /// Removes the escapes of `cqlsh` itself. Returns `None` if one is invalid.
 pub(super) fn unescape_value(value: &str) -> Option<String> {
-    let (mut text, mut chars) = (String::with_capacity(value.len()), value.chars());
+    let mut text = String::with_capacity(value.len());
+    let mut chars = value.chars();
     while let Some(c) = chars.next() {
         text.push(match if c == '\\' { Some(chars.next()?) } else { None } {
             None => c,
@@ -112,7 +114,8 @@ impl Parser<'_> {
 
     /// Parses what follows an opening bracket. A set becomes an array, and a map an object.
     fn collection(&mut self, close: &str, depth: usize) -> Option<String> {
-        let (mut items, mut members) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut members = Vec::new();
         while !self.skip(close) {
             if items.len() + members.len() > 0 && !self.skip(", ") {
                 return None;

@@ -215,7 +215,8 @@ impl<R: BufRead> Parser<R> {
 
     /// Reads one field, and returns `true` if the record has another one.
     fn read_field(&mut self) -> io::Result<bool> {
-        let (start, mut end) = (self.raw.len(), self.fields.last().map_or(0, |field| field.end));
+        let start = self.raw.len();
+        let mut end = self.fields.last().map_or(0, |field| field.end);
         loop {
             let input = self.from.fill_buf()?;
             let terminator_bytes = usize::from(!input.is_empty());
@@ -271,7 +272,8 @@ impl<R: BufRead> Parser<R> {
     /// Returns the values of the record.
     pub(crate) fn row(&self) -> Result<Row, Defect> {
         self.defect.map_or(Ok(()), Err)?;
-        let (mut row, mut start) = (Row::with_capacity(self.fields.len()), 0);
+        let mut row = Row::with_capacity(self.fields.len());
+        let mut start = 0;
         for field in &self.fields {
             let value = str::from_utf8(&self.text[start..field.end]).map_err(|_| Defect::InvalidEncoding)?;
             let is_null = !field.is_quoted && value == self.dialect.null;
@@ -301,7 +303,8 @@ mod tests {
     /// Parses `text` through a one-byte buffer, and returns each record's line and values.
     fn parse(text: &[u8], dialect: Dialect) -> Vec<(u64, Result<Row, Defect>)> {
         let mut parser = Parser::new(io::BufReader::with_capacity(1, text), dialect, 1 << 20);
-        let (mut records, mut raw) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut raw = Vec::new();
         while parser.advance().unwrap() {
             records.push((parser.line(), parser.row()));
             raw.extend_from_slice(parser.raw());

@@ -50,7 +50,8 @@ impl<'a> Charset<'a> {
             return Ok(from);
         }
         let mut decoder = encoding.new_decoder_without_bom_handling();
-        let (mut buffer, mut is_finished) = (vec![0; DECODE_BUFFER_SIZE], false);
+        let mut buffer = vec![0; DECODE_BUFFER_SIZE];
+        let mut is_finished = false;
         Ok(Box::new(BufReader::new(GeneratedReader::new(move |text: &mut Vec<u8>| {
             if is_finished {
                 return Ok(false);
@@ -115,7 +116,8 @@ mod tests {
             (Some("latin1"), b"\xfe\xff\x00\xe9", "é".as_bytes()),
             (None, b"\xff\xfe\x00\xd8a\x00b", b"\xffa\xff"),
         ] {
-            let (from, mut text) = (Box::new(BufReader::with_capacity(1, bytes)), Vec::new());
+            let from = Box::new(BufReader::with_capacity(1, bytes));
+            let mut text = Vec::new();
             Charset::new(label).unwrap().decode(from).unwrap().read_to_end(&mut text).unwrap();
             assert_eq!(text, expected);
         }

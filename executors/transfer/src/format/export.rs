@@ -123,7 +123,8 @@ fn json<'a>(
     columns: &[Column],
     mut next: impl FnMut() -> io::Result<Option<Row>> + 'a,
 ) -> Box<dyn Read + 'a> {
-    let (mut writer, mut is_first) = (ObjectWriter::new(columns), true);
+    let mut writer = ObjectWriter::new(columns);
+    let mut is_first = true;
     let objects = GeneratedReader::new(move |text: &mut Vec<u8>| {
         let Some(row) = next()? else {
             writer.report(&spec.report);

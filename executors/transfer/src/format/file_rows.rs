@@ -267,7 +267,8 @@ impl<'a> FileRows<'a> {
         let Some(file) = self.current.as_ref().filter(|file| !file.is_json()) else { return Ok(true) };
         let names = file.names();
         if names.len() != self.csv_names.len() || !names.iter().all(|name| self.csv_names.contains(name)) {
-            let (own, others) = (names.join(", "), self.csv_names.join(", "));
+            let own = names.join(", ");
+            let others = self.csv_names.join(", ");
             return Err(
                 file.error(format!("the file has the columns {own}, but the first file has {others}"))
             );

@@ -46,7 +46,8 @@ pub(crate) fn read(
     entry: &Entry,
     options: &ReadOptions,
 ) -> Result<Result<Object, Error>, Error> {
-    let (path, max_bytes) = (&entry.path, options.max_record_bytes / PAGES_PER_RECORD);
+    let path = &entry.path;
+    let max_bytes = options.max_record_bytes / PAGES_PER_RECORD;
     let mut bytes = Vec::new();
     let content = compression::decompress(path, reader(source, entry.clone()));
     let page = match content.and_then(|content| content.take(max_bytes as u64 + 1).read_to_end(&mut bytes)) {
@@ -208,7 +209,8 @@ mod tests {
 
     #[test]
     fn rejects_what_is_not_a_page() {
-        let (deep, large) = ("<div>".repeat(MAX_DEPTH) + "a", "<br>a".repeat(MAX_TAGS + 1));
+        let deep = "<div>".repeat(MAX_DEPTH) + "a";
+        let large = "<br>a".repeat(MAX_TAGS + 1);
         for html in ["", "plain text", "<a\0", "<html><body> </body></html>", &deep, &large] {
             assert!(extract(html).is_err(), "{html:.40}");
         }

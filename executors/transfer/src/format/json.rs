@@ -47,7 +47,8 @@ impl fmt::Display for Object {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("{")?;
         for (index, (name, value)) in self.members.iter().enumerate() {
-            let (comma, name) = (if index > 0 { "," } else { "" }, serde_json::Value::from(name.as_str()));
+            let comma = if index > 0 { "," } else { "" };
+            let name = serde_json::Value::from(name.as_str());
             // In valid JSON, a line break can only be white space between tokens.
             write!(formatter, "{comma}{name}:{}", value.get().replace(['\n', '\r'], " "))?;
         }

@@ -97,7 +97,8 @@ impl AdaptiveLimiter {
     /// Returns an error if it has been failing for longer than the retry timeout.
     pub(crate) fn record_failure(&self, retry_after: Option<Duration>, cause: &str) -> Result<(), Error> {
         let retry_after = retry_after.map(|pause| pause.min(MAX_RETRY_AFTER));
-        let (now, mut state) = (Instant::now(), self.state());
+        let now = Instant::now();
+        let mut state = self.state();
         let since = *state.failing_since.get_or_insert(now);
         if now.duration_since(since) > self.retry_timeout {
             let text = format!("{cause}; giving up after {} seconds", self.retry_timeout.as_secs());

@@ -87,8 +87,10 @@ pub fn unpack(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
 /// Returns an error if the extension is not a known archive format, or a file cannot be read.
 pub fn pack(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
     let name = spec.to.rsplit('/').next().unwrap_or_default();
-    let (format, dir) = (ArchiveFormat::of(name)?, create_temp_dir()?);
-    let (files, path) = (dir.path().join("files"), dir.path().join(format!("packed-{name}")));
+    let format = ArchiveFormat::of(name)?;
+    let dir = create_temp_dir()?;
+    let files = dir.path().join("files");
+    let path = dir.path().join(format!("packed-{name}"));
     fs::create_dir(&files).map_err(|error| temp_error(&error))?;
     let mut summary =
         copy::files(&TransferSpec { to: format!("{}/", files.display()), ..spec.clone() }, counts)?;

@@ -90,7 +90,8 @@ pub(crate) fn run(spec: &TransferSpec, retain: u64, counts: &Counts) -> Result<S
 pub(crate) fn plan(spec: &TransferSpec, retain: u64) -> Result<Plan, Error> {
     let backup = Backup::new(spec)?;
     let mut generations = backup.repository.generations()?;
-    let (previous, pieces) = (backup.previous(&generations)?, Pieces::list(backup.repository.objects())?);
+    let previous = backup.previous(&generations)?;
+    let pieces = Pieces::list(backup.repository.objects())?;
     generations.push(Generation {
         name: backup.name.clone(),
         trailer: backup.trailer,
@@ -170,11 +171,13 @@ struct Backup<'a> {
 
 impl<'a> Backup<'a> {
     fn new(spec: &'a TransferSpec) -> Result<Backup<'a>, Error> {
-        let (source, repository) = (location::source(spec)?, Repository::open(spec, &spec.to)?);
+        let source = location::source(spec)?;
+        let repository = Repository::open(spec, &spec.to)?;
         // They are listed before the clock is read, so that none can have started after this backup.
         let earlier = repository.generations()?;
         let last = earlier.iter().filter(|it| !it.is_damaged).map(|it| it.trailer.sequence).max();
-        let (started, id) = (Timestamp::now(), random_id());
+        let started = Timestamp::now();
+        let id = random_id();
         let mut trailer = Trailer {
             started_ns: started.as_nanosecond().try_into().unwrap_or(i64::MAX),
             sequence: last.unwrap_or(0).saturating_add(1),
@@ -205,7 +208,8 @@ impl<'a> Backup<'a> {
                 && !generation::is_future(trailer.time_ms, &self.trailer)
         };
         if let Some(later) = earlier.iter().rfind(is_later) {
-            let (own, later) = (&self.name, &later.name);
+            let own = &self.name;
+            let later = &later.name;
             self.spec.report.warn(format_args!(
                 "generation {own} is dated before {later}, so `restore: latest` does not select it, and it \
                  expires first"
@@ -249,7 +253,8 @@ impl<'a> Backup<'a> {
                 &remaining,
             ));
         }
-        let (count, examples) = (faults.count(), faults.examples());
+        let count = faults.count();
+        let examples = faults.examples();
         self.spec
             .report
             .warn(format_args!("missing or damaged objects were stored again ({count}): {examples}"));
@@ -263,8 +268,8 @@ impl<'a> Backup<'a> {
         previous: Option<&Manifest>,
         counts: &Counts,
     ) -> Result<(Manifest, Tally), Error> {
-        let (pieces, mut writer) =
-            (Pieces::list(self.repository.objects())?, Writer::new(self.trailer.clone())?);
+        let pieces = Pieces::list(self.repository.objects())?;
+        let mut writer = Writer::new(self.trailer.clone())?;
         let capture = Capture::new(self.spec, &*self.source, &pieces, counts, self.started);
         let tally = capture.run(selection, previous, &mut writer)?;
         pieces.sync()?;

@@ -157,7 +157,8 @@ impl<'a> Staging<'a> {
 
     fn read_pages(&mut self) -> Result<(), Error> {
         let spec = self.spec;
-        let (source, options) = (location::source(spec)?, ReadOptions::new(spec));
+        let source = location::source(spec)?;
+        let options = ReadOptions::new(spec);
         let mut rejected = RejectedRows::new(spec.options.bad_rows, Path::new(""));
         rejected.set_columns(&[html::KEY.to_owned()]);
         for entry in list_files(spec, &*source)? {

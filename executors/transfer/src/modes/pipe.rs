@@ -148,7 +148,8 @@ impl ChunkSender<'_> {
 
 /// Copies `from` to the command's stdin. Returns the number of bytes, or `None` if the command closed it early.
 fn copy(mut from: impl Read, into: &mut ChildStdin) -> Result<Option<u64>, Error> {
-    let (mut chunk, mut done) = (vec![0; 64 << 10], 0);
+    let mut chunk = vec![0; 64 << 10];
+    let mut done = 0;
     loop {
         let count = from.read(&mut chunk).map_err(Error::from_read)?;
         if count == 0 {
@@ -195,7 +196,8 @@ mod tests {
     #[test]
     fn redelivers_unacknowledged_chunk_with_same_number() {
         let home = tempfile::tempdir().unwrap();
-        let (shown, input_dir) = (home.path().display(), home.path().join("in"));
+        let shown = home.path().display();
+        let input_dir = home.path().join("in");
         fs::create_dir(&input_dir).unwrap();
         let line = format!("{},\"a\nb\"\n", "z".repeat(1000));
         fs::write(input_dir.join("a.csv"), format!("id,text\n{}", line.repeat(5000))).unwrap();

@@ -122,7 +122,9 @@ pub(crate) fn each_file(
     mut visit: impl FnMut(&dyn Source, &Entry) -> Result<(), Error>,
 ) -> Result<Summary, Error> {
     let mut each = |spec: &TransferSpec| {
-        let (source, mut files, mut bytes) = (location::source(spec)?, 0, 0);
+        let source = location::source(spec)?;
+        let mut files = 0;
+        let mut bytes = 0;
         for entry in Filter::new(&spec.options)?.source_files(&*source, spec) {
             let entry = entry?;
             (files, bytes) = (files + 1, bytes + entry.size);

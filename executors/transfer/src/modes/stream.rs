@@ -56,7 +56,8 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
                 Options { bad_rows: spec.options.bad_rows - total.rejected_rows, ..spec.options.clone() };
             let summary = destination
                 .load(&TransferSpec { options, batch: Some(batch.clone()), ..spec.clone() }, &batch)?;
-            let (has_bad_rows, has_bad_records) = (summary.rejected_rows > 0, !batch.rejected().is_empty());
+            let has_bad_rows = summary.rejected_rows > 0;
+            let has_bad_records = !batch.rejected().is_empty();
             if has_bad_records {
                 rejected::add_records(batch.rejected(), has_bad_rows)?;
             }

@@ -135,7 +135,8 @@ impl Generic {
 
     /// Reads the pages of a list until it finds the job or the list ends.
     fn find_in_list(&self, find: &Request) -> Result<Option<String>, Error> {
-        let (mut request, mut listed) = (find.with("{page}", "").with("{offset}", "0"), 0);
+        let mut request = find.with("{page}", "").with("{offset}", "0");
+        let mut listed = 0;
         for _ in 0..MAX_PAGES {
             let Some(response) = self.query(&request)? else {
                 return if find.contains("{key}") {

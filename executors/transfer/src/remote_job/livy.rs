@@ -21,7 +21,8 @@ pub(super) struct Livy {
 
 impl Livy {
     pub(super) fn new(settings: &Settings) -> Result<Livy, Error> {
-        let (key, mut body) = (settings.key()?, settings.json_body()?);
+        let key = settings.key()?;
+        let mut body = settings.json_body()?;
         if body.insert("name".to_owned(), key.into()).is_some_and(|name| name != key) {
             return Err(Error::invalid(
                 "`body` cannot set `name`, because Berth identifies the batch by its name; remove it",

@@ -25,7 +25,8 @@ pub(super) struct Yarn {
 
 impl Yarn {
     pub(super) fn new(settings: &Settings) -> Result<Yarn, Error> {
-        let (key, mut body) = (settings.key()?, settings.json_body()?);
+        let key = settings.key()?;
+        let mut body = settings.json_body()?;
         if body.contains_key("application-id") {
             return Err(Error::invalid(
                 "`body` cannot set `application-id`, because Berth requests a new one from YARN; remove it",
@@ -75,7 +76,8 @@ impl Api for Yarn {
     }
 
     fn submit(&self) -> Result<Option<String>, Error> {
-        let (id, mut body) = (self.application_id()?, self.body.clone());
+        let id = self.application_id()?;
+        let mut body = self.body.clone();
         body.insert("application-id".to_owned(), id.into());
         // The response is 202 without a body.
         self.client.send(&Method::POST, &self.url.join("/apps"), &Value::Object(body).to_string())?;

@@ -65,7 +65,8 @@ impl Connection {
     pub fn parse(text: &str) -> Connection {
         let (settings, secret) = connection::parse(text);
         let (secret, client_key) = connection::split_secret(&settings, secret);
-        let (secret, client_key) = (secret.to_owned(), client_key.to_owned());
+        let secret = secret.to_owned();
+        let client_key = client_key.to_owned();
         Connection { settings, secret, client_key, token_path: None }
     }
 

@@ -57,7 +57,8 @@ impl Reach {
 
 impl Patterns {
     fn new(options: &Options) -> Result<Patterns, Error> {
-        let (include, exclude) = (globs(&options.include)?, globs(&options.exclude)?);
+        let include = globs(&options.include)?;
+        let exclude = globs(&options.exclude)?;
         let dirs = exclude.iter().map(|glob| format!("/{}", glob.glob().trim_end_matches("/**")));
         Ok(Patterns {
             reaches: include.iter().map(|glob| Reach::of(glob.glob())).collect(),

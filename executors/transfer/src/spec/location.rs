@@ -226,7 +226,8 @@ pub(crate) fn ensure_separate(spec: &TransferSpec, prune: &Prune) -> Result<(), 
 
 /// Opens the destination for reading.
 pub(crate) fn open_destination(spec: &TransferSpec) -> Result<Box<dyn Source>, Error> {
-    let (from, to) = (Location::parse(&spec.from)?, Location::parse(&spec.to)?);
+    let from = Location::parse(&spec.from)?;
+    let to = Location::parse(&spec.to)?;
     destination(&from, to).source(&TransferSpec { is_staged: false, ..spec.clone() })
 }
 
@@ -293,8 +294,10 @@ pub(crate) fn find_file(spec: &TransferSpec, file: &Entry) -> Result<Option<Entr
 
 /// Opens the source and the destination.
 pub fn open(spec: &TransferSpec) -> Result<Endpoints, Error> {
-    let (from, to) = (Location::parse(&spec.from)?, Location::parse(&spec.to)?);
-    let (is_dir, to) = (from.is_dir(), destination(&from, to));
+    let from = Location::parse(&spec.from)?;
+    let to = Location::parse(&spec.to)?;
+    let is_dir = from.is_dir();
+    let to = destination(&from, to);
     let renamed = (!is_dir && to.name() != from.name()).then(|| to.name().to_owned());
     Ok(Endpoints { source: source(spec)?, sink: to.sink(spec, is_dir)?, renamed })
 }

@@ -88,7 +88,8 @@ impl AzQueue {
             .replace('>', "&gt;")
             .replace('\r', "&#13;");
         let body = format!("<QueueMessage><MessageText>{text}</MessageText></QueueMessage>");
-        let (queue, path) = (format!("{}-poison", self.name), format!("{}-poison/messages", self.name));
+        let queue = format!("{}-poison", self.name);
+        let path = format!("{}-poison/messages", self.name);
         let put = Request::post(&path)
             .query("messagettl", -1)
             .header("content-type", "application/xml")

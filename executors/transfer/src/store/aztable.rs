@@ -56,7 +56,8 @@ impl AzTable {
         }
         let account = Account::new(connection, account::Service::Tables)?;
         let api = ObjectClient::new(&display_name, account, &Options::default());
-        let (table, filter) = (table.to_owned(), query.map(str::to_owned));
+        let table = table.to_owned();
+        let filter = query.map(str::to_owned);
         Ok(AzTable { api, table, filter, display_name, schema: None, prepared: Vec::new() })
     }
 

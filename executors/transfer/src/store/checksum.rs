@@ -61,7 +61,8 @@ impl Checksum {
 
     /// Returns `true` if `parts`, in the order of the file, add up to this checksum.
     pub(crate) fn is_sum_of(self, parts: impl IntoIterator<Item = PartChecksum>) -> bool {
-        let (mut md5s, mut whole) = (Md5::new(), 0);
+        let mut md5s = Md5::new();
+        let mut whole = 0;
         for part in parts {
             match part {
                 PartChecksum::Md5(md5) => md5s.update(md5),

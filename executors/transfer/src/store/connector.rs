@@ -82,7 +82,8 @@ impl Connector {
         let mut settings = connection.settings().clone();
         settings.insert("tls".to_owned(), TlsMode::of(store, &settings)?.name().to_owned());
         settings.retain(|_, value| !value.is_empty());
-        let (secret, client_key) = (connection.secret.clone(), connection.client_key().to_owned());
+        let secret = connection.secret.clone();
+        let client_key = connection.client_key().to_owned();
         let hello = Hello {
             connection: berth_connector::Connection { settings, secret, client_key },
             table: table.to_owned(),
@@ -295,11 +296,13 @@ impl Table for Connector {
             self.require(Capability::Since, "`newer_by`")?;
         }
         self.columns()?;
-        let (columns, mapped) = (self.columns.clone().unwrap_or_default(), self.is_mapped);
+        let columns = self.columns.clone().unwrap_or_default();
+        let mapped = self.is_mapped;
         write_text(&[columns.iter().map(|column| Some(column.name.clone())).collect()], to)?;
         let split = self.split.clone();
         self.exchange("read", |process| {
-            let (width, mut received) = (columns.len(), 0);
+            let width = columns.len();
+            let mut received = 0;
             process.send(&Frame::Control(Request::Read(Selection { columns, since, split, mapped })))?;
             loop {
                 match process.receive()? {
@@ -422,7 +425,8 @@ impl Destination for Connector {
         if columns.iter().all(|column| column.kind != Type::Json) || !self.supports(Capability::Normalize)? {
             return Ok(rows);
         }
-        let (count, width) = (rows.len(), columns.len());
+        let count = rows.len();
+        let width = columns.len();
         self.exchange("verify", |process| match process.call(Request::Normalize { columns, rows })? {
             Reply::Normalized { rows }
                 if rows.len() == count && rows.iter().all(|row| row.len() == width) =>

@@ -285,7 +285,8 @@ impl Sink for Files {
             losses.push(Loss::Other("mode".to_owned()));
         }
         if source.mode.is_some_and(|mode| mode & SET_ID_BITS != 0) {
-            let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+            let uid = rustix::process::geteuid().as_raw();
+            let gid = rustix::process::getegid().as_raw();
             if !source.owner.is_some_and(|owner| uid == 0 || owner == Owner { uid, gid }) {
                 losses.push(Loss::Other("setuid or setgid bit".to_owned()));
             }
@@ -379,7 +380,8 @@ mod tests {
         }
         symlink("/etc", home.path().join("c")).unwrap();
         let paths = |entries| sorted(entries).unwrap().map(|entry| entry.unwrap().path).collect::<Vec<_>>();
-        let (files, missing) = (Files::dir(home.path()), Files::dir(home.path().join("none")));
+        let files = Files::dir(home.path());
+        let missing = Files::dir(home.path().join("none"));
         let listed = paths(Source::list(&files, Prune::default()));
         assert_eq!(listed, [&partial, "a.b", "a/", "a/z", "c", "x.berth-part"]);
         assert_eq!(paths(Sink::list(&files, Prune::default())), listed[1..]);
@@ -408,7 +410,8 @@ mod tests {
     #[test]
     fn concurrent_writers_publish_only_their_own_content() {
         let home = tempfile::tempdir().unwrap();
-        let (files, entry) = (Files::dir(home.path()), file("a"));
+        let files = Files::dir(home.path());
+        let entry = file("a");
         let mut slow = Target::open(home.path(), &entry, Parents::Create).unwrap();
         let mut partial = slow.create_partial(&entry).unwrap();
         let mut killed = Target::open(home.path(), &entry, Parents::Create).unwrap();

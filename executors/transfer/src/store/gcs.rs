@@ -130,7 +130,8 @@ impl Source for Gcs {
     }
 
     fn read(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
-        let (name, generation) = (self.scope.name(&entry.path), Version::of(entry).generation);
+        let name = self.scope.name(&entry.path);
+        let generation = Version::of(entry).generation;
         let expected = if buffer.len() as u64 == entry.size { self.checksum(entry)? } else { None };
         let get = |at, into: &mut [u8]| self.bucket.read(&name, generation, offset + at, into);
         checksum::read(&entry.path, buffer, get, |_| Ok(expected))
@@ -153,7 +154,8 @@ impl Sink for Gcs {
     fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
         // Lifecycle rules only make a copy colder. One without its class is written again, which either sets
         // the class or reports that the bucket ignores it.
-        let (wanted, found) = (&source.properties, &existing.properties);
+        let wanted = &source.properties;
+        let found = &existing.properties;
         if wanted.tier.is_some()
             && found.tier.is_none()
             && !self.destination.stored(source).properties.has_same_tier(found)

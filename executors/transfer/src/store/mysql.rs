@@ -271,7 +271,8 @@ impl Table for Mysql {
              ON k.TABLE_SCHEMA = ? AND k.TABLE_NAME = ? AND k.CONSTRAINT_NAME = 'PRIMARY' AND k.COLUMN_NAME = c.COLUMN_NAME \
              WHERE c.TABLE_SCHEMA = ? AND c.TABLE_NAME = ? ORDER BY c.ORDINAL_POSITION"
         );
-        let (schema, table) = (&self.schema, &self.table);
+        let schema = &self.schema;
+        let table = &self.table;
         let params = (schema, table, schema, table, schema, table);
         let found: Result<Vec<ColumnInfo>, mysql::Error> = self.conn.exec(query, params);
         let columns = found.map_err(|error| self.failed(&error))?.into_iter();
@@ -376,7 +377,8 @@ impl SqlTable for Mysql {
     }
 
     fn add_column(&mut self, column: &Column) -> Result<(), Error> {
-        let (name, sql_type) = (quoted(&column.name), types::to_sql(column, self.has_uuid));
+        let name = quoted(&column.name);
+        let sql_type = types::to_sql(column, self.has_uuid);
         self.execute(&format!("ALTER TABLE {} ADD COLUMN {name} {sql_type} NULL", self.name()))
     }
 

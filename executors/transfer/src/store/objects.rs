@@ -130,7 +130,8 @@ impl<A: Protocol> ObjectClient<A> {
     /// Returns the error for a request about one object. It is [`Kind::Rejected`] if other objects are
     /// unaffected.
     pub(super) fn object_error(&self, operation: &str, path: &str, response: &Response) -> Error {
-        let (name, code) = (self.object_name(path), A::error_code(response));
+        let name = self.object_name(path);
+        let code = A::error_code(response);
         match OBJECT_ERRORS.iter().find(|(codes, _)| codes.contains(&code.as_str())) {
             Some((_, remedy)) => {
                 Error::new(Kind::Rejected, format!("cannot {operation} {name}: {code}; {remedy}"))

@@ -236,7 +236,8 @@ impl Table for Postgres {
     }
 
     fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
-        let (list, selection) = (self.select_list()?, self.selection(options));
+        let list = self.select_list()?;
+        let selection = self.selection(options);
         let statement = format!("COPY (SELECT {list} FROM {selection}) TO STDOUT (FORMAT csv, HEADER)");
         self.copy_out(&statement, to).map(drop)
     }
@@ -315,7 +316,8 @@ impl Table for Postgres {
 
 impl BinaryTable for Postgres {
     fn export_binary(&mut self, columns: &[Column], to: &mut dyn Write) -> Result<u64, Error> {
-        let (names, relation) = (name_list(columns), self.rows());
+        let names = name_list(columns);
+        let relation = self.rows();
         self.copy_out(&format!("COPY (SELECT {names} FROM {relation}) TO STDOUT (FORMAT binary)"), to)
     }
 
@@ -346,7 +348,8 @@ impl SqlTable for Postgres {
 
     fn add_column(&mut self, column: &Column) -> Result<(), Error> {
         check_name(&column.name)?;
-        let (name, sql_type) = (quoted(&column.name), types::to_sql(column));
+        let name = quoted(&column.name);
+        let sql_type = types::to_sql(column);
         self.execute(&format!("ALTER TABLE {} ADD COLUMN {name} {sql_type}", self.name))
     }
 

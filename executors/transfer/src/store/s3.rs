@@ -66,7 +66,8 @@ fn metadata_name(name: &str) -> String {
 
 /// Formats a time as seconds since the Unix epoch, with a fraction.
 fn format_mtime(time: Timestamp) -> String {
-    let (sign, nanos) = (if time < Timestamp::UNIX_EPOCH { "-" } else { "" }, time.as_nanosecond().abs());
+    let sign = if time < Timestamp::UNIX_EPOCH { "-" } else { "" };
+    let nanos = time.as_nanosecond().abs();
     format!("{sign}{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000)
 }
 
@@ -171,7 +172,8 @@ impl S3 {
 
     /// Like [`Source::read`] with a nonempty buffer, but returns the headers of the response.
     fn read_range(&self, entry: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<Response>, Error> {
-        let (key, is_whole) = (self.scope.name(&entry.path), buffer.len() as u64 == entry.size);
+        let key = self.scope.name(&entry.path);
+        let is_whole = buffer.len() as u64 == entry.size;
         let first = RefCell::new(None);
         let get = |at, into: &mut [u8]| self.api.read(&key, entry, offset + at, into);
         let read = checksum::read(&entry.path, buffer, get, |response| {

@@ -58,7 +58,8 @@ impl Web {
             let cause = "it has no file name, and directories cannot be listed over HTTP";
             return Err(Error::invalid(format!("cannot read {}: {cause}", client.name())));
         }
-        let (report, rate_limiter) = (spec.report.clone(), RateLimiter::new(spec.options.rate));
+        let report = spec.report.clone();
+        let rate_limiter = RateLimiter::new(spec.options.rate);
         Ok(Web { client, name: name.to_owned(), report, rate_limiter, opened: Mutex::default() })
     }
 
@@ -67,7 +68,8 @@ impl Web {
     }
 
     fn open(&self) -> Result<Opened, Error> {
-        let (mut mismatches, mut interruptions) = (0, 0);
+        let mut mismatches = 0;
+        let mut interruptions = 0;
         loop {
             let mut download = Download::start(&self.client)?;
             let head = download.head.clone();
@@ -94,9 +96,10 @@ impl Web {
     fn save(&self, download: &mut Download) -> Result<Saving, Error> {
         let failed = |error: io::Error| Error::from_disk("save the download in a temporary file", &error);
         let mut file = tempfile::tempfile().map_err(failed)?;
-        let (mut digest, mut verifier) =
-            (blake3::Hasher::new(), download.head.checksum.map(Checksum::verifier));
-        let (mut chunk, mut size) = (vec![0; CHUNK_SIZE], 0);
+        let mut digest = blake3::Hasher::new();
+        let mut verifier = download.head.checksum.map(Checksum::verifier);
+        let mut chunk = vec![0; CHUNK_SIZE];
+        let mut size = 0;
         loop {
             let Some(count) = download.read(&self.client, size, &mut chunk)? else {
                 return Ok(Saving::Interrupted);

@@ -154,7 +154,8 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let rows: Vec<Row> = (0..100).map(|n| vec![Some(n.to_string())]).collect();
         let try_with = |limit| {
-            let (mut rejected, mut inserted) = (RejectedRows::new(limit, home.path()), Vec::new());
+            let mut rejected = RejectedRows::new(limit, home.path());
+            let mut inserted = Vec::new();
             rejected.set_columns(&["id".to_owned()]);
             let result = insert_bisecting(&rows, &mut rejected, &mut |rows| {
                 if rows.iter().any(|row| row[0].as_deref().is_some_and(|text| text.ends_with('7'))) {

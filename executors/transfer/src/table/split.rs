@@ -115,7 +115,8 @@ pub(crate) trait RangeSource: SqlTable {
 
 /// Divides a table into ranges with equal numbers of rows, by the first column of its primary key or of an index.
 pub(crate) fn plan_ranges(table: &mut dyn RangeSource, count: u32) -> Result<Option<Vec<String>>, Error> {
-    let (columns, mut indexes) = (table.columns()?.unwrap_or_default(), table.indexes()?);
+    let columns = table.columns()?.unwrap_or_default();
+    let mut indexes = table.indexes()?;
     indexes.sort_by_key(|index| !index.is_unique);
     let indexed = indexes.iter().filter_map(|index| index.columns.first());
     let indexed = indexed.filter_map(|first| columns.iter().find(|column| column.name == first.name));
@@ -124,7 +125,8 @@ pub(crate) fn plan_ranges(table: &mut dyn RangeSource, count: u32) -> Result<Opt
 
     let range = |rows| Range { column: column.name.clone(), rows };
     let offset = table.count()?.div_ceil(count.into()).saturating_sub(1);
-    let (mut ranges, mut after) = (Vec::new(), None);
+    let mut ranges = Vec::new();
+    let mut after = None;
     for _ in 1..count {
         // Each bound is above the previous one by the database's own comparison, so no ranges overlap.
         let rest = range(Rows::Values { after: after.clone(), until: None });

@@ -88,7 +88,8 @@ pub struct Counts {
 
 impl Counts {
     fn line(&self) -> String {
-        let (files, done) = (self.files.load(Relaxed), self.done_files.load(Relaxed));
+        let files = self.files.load(Relaxed);
+        let done = self.done_files.load(Relaxed);
         let is_listed = self.is_listed.load(Relaxed);
         let of = if is_listed { format!(" of {files}") } else { String::new() };
         let skipped = match self.skipped_files.load(Relaxed) {

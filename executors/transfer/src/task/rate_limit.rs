@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn limits_combined_rate_of_workers() {
-        let (limiter, started) = (RateLimiter::new(1_000_000), Instant::now());
+        let limiter = RateLimiter::new(1_000_000);
+        let started = Instant::now();
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| (0..5).for_each(|_| limiter.acquire(10_000).unwrap()));

@@ -42,7 +42,9 @@ impl Listing {
     /// Polls the directory. Returns `None` if there are new files to report, or else the reason to keep
     /// waiting. A file is reported only once two consecutive polls have seen it unchanged.
     pub(super) fn poll(&mut self, dir: &Path) -> Result<Option<String>, Error> {
-        let (mut seen, mut report, location) = (BTreeSet::new(), String::new(), &self.location);
+        let mut seen = BTreeSet::new();
+        let mut report = String::new();
+        let location = &self.location;
         let listed = each_file(dir, location, |dir, entry| {
             let uri = format!("{dir}{}", entry.path);
             if uri.len() > MAX_URI_BYTES || uri.contains(char::is_control) {

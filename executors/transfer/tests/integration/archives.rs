@@ -31,7 +31,8 @@ fn describe(workspace: &Workspace, dir: &str) -> Result<String> {
 }
 
 fn ensure_same(workspace: &Workspace, expected: &str, actual: &str) -> Result<()> {
-    let (wanted, found) = (describe(workspace, expected)?, describe(workspace, actual)?);
+    let wanted = describe(workspace, expected)?;
+    let found = describe(workspace, actual)?;
     ensure!(wanted == found, "{expected}:\n{wanted}\n{actual}:\n{found}");
     Ok(())
 }

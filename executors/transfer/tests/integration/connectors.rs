@@ -44,7 +44,8 @@ fn kill_with_connectors(mut transfer: Child) -> Result<()> {
 
 /// Starts a transfer, and kills it as soon as a condition holds. It may also succeed before that.
 pub(crate) fn kill_when(command: &mut Command, mut condition: impl FnMut() -> bool) -> Result<()> {
-    let (mut child, started) = (command.stderr(Stdio::null()).spawn()?, Instant::now());
+    let mut child = command.stderr(Stdio::null()).spawn()?;
+    let started = Instant::now();
     // The moments of interest are shorter than the interval of `wait_for`.
     while child.try_wait()?.is_none() && !condition() && started.elapsed() < Duration::from_secs(180) {
         thread::sleep(Duration::from_millis(10));
@@ -85,7 +86,8 @@ impl Fixture {
 
     fn start_mongodb(self, arguments: &[String]) -> Result<Option<Fixture>> {
         let Some(program) = require_variable("BERTH_TEST_MONGODB") else { return Ok(None) };
-        let (port, data) = (free_port(), self.workspace.path("mongodb"));
+        let port = free_port();
+        let data = self.workspace.path("mongodb");
         fs::create_dir(&data)?;
         let mut command = Command::new(program);
         command.args(["--bind_ip=127.0.0.1", "--nounixsocket", "--setParameter=enableTestCommands=1"]);

@@ -51,7 +51,8 @@ impl CorruptingProxy {
         };
         thread::spawn(move || -> Result<()> {
             loop {
-                let (mut stream, mut head) = (BufReader::new(listener.accept()?.0), String::new());
+                let mut stream = BufReader::new(listener.accept()?.0);
+                let mut head = String::new();
                 while stream.read_line(&mut head)? > 2 {}
                 let mut body = vec![0; header(&head, "content-length").unwrap_or("0").parse()?];
                 stream.read_exact(&mut body)?;
@@ -103,7 +104,8 @@ impl CorruptingProxy {
 fn proxy_for(server: &Server, name: &str, store: &dyn ObjectStore) -> Result<CorruptingProxy> {
     let address = ("127.0.0.1", server.port);
     let proxy = CorruptingProxy::start(move |head, body| {
-        let (mut stream, mut response) = (TcpStream::connect(address)?, Vec::new());
+        let mut stream = TcpStream::connect(address)?;
+        let mut response = Vec::new();
         stream.write_all(head.replacen("\r\n", "\r\nconnection: close\r\n", 1).as_bytes())?;
         stream.write_all(body)?;
         stream.read_to_end(&mut response)?;
@@ -149,7 +151,8 @@ fn verifies_s3_objects_by_etag() -> Result<()> {
     let Some(s3) = SeaweedFs::start()? else { return Ok(()) };
     let proxy = proxy_for(&s3.server, "s3", &s3)?;
     for size in SIZES {
-        let (location, other) = (format!("s3://s3/raw/{size}"), format!("s3://s3/raw/other-{size}"));
+        let location = format!("s3://s3/raw/{size}");
+        let other = format!("s3://s3/raw/other-{size}");
         proxy.upload(size, &location, 0)?;
         proxy.copy(&location, &other, 1)?;
         proxy.assert_downloads_correct_or_absent(&other, size)?;

@@ -79,7 +79,8 @@ fn without_cloud_variables(command: &mut Command) -> &mut Command {
 
 #[test]
 fn https_source_is_verified_against_the_roots_of_the_system() -> Result<()> {
-    let (workspace, ca) = (Workspace::new()?, PrivateCa::new()?);
+    let workspace = Workspace::new()?;
+    let ca = PrivateCa::new()?;
     let spec = format!("from {}/a\nto $DIR/out/\n", serve(Some(&ca), |_| Response::ok("content"))?);
     workspace.run(&spec)?.expect(77, "cannot establish TLS")?;
     let roots = ca.write_server_files(workspace.dir())?.ca;

@@ -25,7 +25,8 @@ fn run(dir: &Path) -> Result<(i32, Value)> {
     // command-line flag may do that.
     command.env("BERTH_CP", "1").env_remove("BERTH_OUTPUT");
     let status = command.output()?.status;
-    let (mut buffer, mut last) = ([0; 8192], None);
+    let mut buffer = [0; 8192];
+    let mut last = None;
     while let Ok(length) = socket.recv(&mut buffer) {
         last = Some(serde_json::from_slice(&buffer[..length])?);
     }
@@ -35,7 +36,8 @@ fn run(dir: &Path) -> Result<(i32, Value)> {
 #[test]
 fn transfer_reports_summary() -> Result<()> {
     let home = tempfile::tempdir()?;
-    let (dir, shown) = (home.path().join("order"), home.path().display());
+    let dir = home.path().join("order");
+    let shown = home.path().display();
     fs::create_dir_all(home.path().join("in"))?;
     fs::create_dir(&dir)?;
     let expect_status = |spec: &str, code: i32, expected: &str| -> Result<()> {

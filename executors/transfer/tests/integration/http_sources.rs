@@ -42,7 +42,8 @@ impl Site {
         let requests = site.requests.clone();
         thread::spawn(move || {
             for (number, mut stream) in listener.incoming().flatten().enumerate() {
-                let (mut reader, mut head) = (BufReader::new(&stream), String::new());
+                let mut reader = BufReader::new(&stream);
+                let mut head = String::new();
                 while reader.read_line(&mut head).is_ok_and(|length| length > 2) {}
                 let request = Request { number, head };
                 requests.lock().unwrap_or_else(PoisonError::into_inner).push(request.clone());
@@ -78,11 +79,10 @@ fn send_whole(stream: &mut TcpStream, headers: &[&str], body: &[u8]) -> io::Resu
 
 /// Answers like a server that supports ranges, but sends nothing beyond the offset `end`.
 fn send_until(stream: &mut TcpStream, request: &Request, body: &[u8], end: usize) -> io::Result<()> {
-    let (start, size) = (request.range_start().unwrap_or(0), body.len());
-    let (length, range) = (
-        format!("Content-Length: {}", size - start),
-        format!("Content-Range: bytes {start}-{}/{size}", size - 1),
-    );
+    let start = request.range_start().unwrap_or(0);
+    let size = body.len();
+    let length = format!("Content-Length: {}", size - start);
+    let range = format!("Content-Range: bytes {start}-{}/{size}", size - 1);
     let mut headers = vec!["ETag: \"1\"", "Accept-Ranges: bytes", &length];
     headers.extend((start > 0).then_some(range.as_str()));
     send(stream, if start > 0 { "206 Partial Content" } else { "200 OK" }, &headers, &body[start..end])

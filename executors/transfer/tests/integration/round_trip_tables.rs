@@ -113,7 +113,8 @@ impl Trip<'_> {
         let name = &self.name;
         self.stores.psql(&format!("{}; CREATE TABLE {name}back (LIKE {name})", self.table.create(name)))?;
         let [first, second] = self.route;
-        let (mut from, mut from_name) = (Stop::Postgres, name.clone());
+        let mut from = Stop::Postgres;
+        let mut from_name = name.clone();
         for (to, suffix) in [(first, "first"), (second, "second"), (Stop::Postgres, "back")] {
             let to_name = format!("{name}{suffix}");
             if suffix == "second" && from != Stop::Postgres {

@@ -46,7 +46,8 @@ fn write_at(path: &Path, content: &str, millis: u64) -> Result<()> {
 #[test]
 fn round_trips_directory_and_copies_only_changes() -> Result<()> {
     let Some(sshd) = Sshd::start()? else { return Ok(()) };
-    let (workspace, there) = (workspace_for(&sshd)?, sshd.home().join("there"));
+    let workspace = workspace_for(&sshd)?;
+    let there = sshd.home().join("there");
     let long = "ü".repeat(127);
     let odd =
         ["a b", "ä'\"$x", "new\nline", ".hidden", "-f", "%41", "*", "a.b", "a/z", "\u{fffd}", &long, "c\\d"];
@@ -83,7 +84,8 @@ fn round_trips_directory_and_copies_only_changes() -> Result<()> {
 #[test]
 fn detects_changes_that_keep_the_size() -> Result<()> {
     let Some(sshd) = Sshd::start()? else { return Ok(()) };
-    let (workspace, copy) = (workspace_for(&sshd)?, sshd.home().join("there/a"));
+    let workspace = workspace_for(&sshd)?;
+    let copy = sshd.home().join("there/a");
     // Later within the same second, and then older than the copy.
     for (content, millis) in [("1111", 5_000), ("2222", 5_500), ("3333", 0)] {
         write_at(&workspace.path("in/a"), content, millis)?;
@@ -116,7 +118,8 @@ fn detects_changes_that_keep_the_size() -> Result<()> {
 #[test]
 fn reports_symlinks_special_files_and_invalid_names() -> Result<()> {
     let Some(sshd) = Sshd::start()? else { return Ok(()) };
-    let (workspace, there) = (workspace_for(&sshd)?, sshd.home().join("there"));
+    let workspace = workspace_for(&sshd)?;
+    let there = sshd.home().join("there");
     write_at(&workspace.path("in/a"), "1", 0)?;
     symlink("a", workspace.path("in/current"))?;
     workspace.run(UPLOAD)?.expect(0, "skipped current")?.expect_output("skipped", 1)?;
@@ -186,14 +189,18 @@ struct Proxy {
 impl Proxy {
     fn start(server_port: u16) -> Result<Arc<Proxy>> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let (port, stall_at, cut_at) = (listener.local_addr()?.port(), u64::MAX.into(), u64::MAX.into());
+        let port = listener.local_addr()?.port();
+        let stall_at = u64::MAX.into();
+        let cut_at = u64::MAX.into();
         let proxy = Arc::new(Proxy { port, sent: 0.into(), stall_at, cut_at });
         let shared = proxy.clone();
         thread::spawn(move || -> std::io::Result<()> {
             loop {
-                let (client, server) =
-                    (listener.accept()?.0, TcpStream::connect((Ipv4Addr::LOCALHOST, server_port))?);
-                let (proxy, mut from, mut to) = (shared.clone(), server.try_clone()?, client.try_clone()?);
+                let client = listener.accept()?.0;
+                let server = TcpStream::connect((Ipv4Addr::LOCALHOST, server_port))?;
+                let proxy = shared.clone();
+                let mut from = server.try_clone()?;
+                let mut to = client.try_clone()?;
                 thread::spawn(move || proxy.forward(client, server));
                 thread::spawn(move || std::io::copy(&mut from, &mut to));
             }
@@ -272,7 +279,8 @@ fn rejects_unknown_host_key_and_tries_a_wrong_key_once() -> Result<()> {
 #[test]
 fn follows_a_switched_symlink_and_never_mirrors_over_its_own_source() -> Result<()> {
     let Some(sshd) = Sshd::start()? else { return Ok(()) };
-    let (workspace, there) = (workspace_for(&sshd)?, sshd.home().join("there"));
+    let workspace = workspace_for(&sshd)?;
+    let there = sshd.home().join("there");
     for version in ["v1", "v2"] {
         write_at(&sshd.home().join(version).join("p"), version, 0)?;
         stdout_of(Command::new("ln").args(["-sfn", version]).arg(&there))?;

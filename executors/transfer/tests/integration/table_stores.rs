@@ -24,8 +24,9 @@ impl TableStores {
         let (Some(databases), Some(azurite)) = (Databases::start()?, Azurite::start_tables()?) else {
             return Ok(None);
         };
-        let (workspace, postgres, mariadb) =
-            (Workspace::new()?, databases.postgres.port, databases.mariadb.port);
+        let workspace = Workspace::new()?;
+        let postgres = databases.postgres.port;
+        let mariadb = databases.mariadb.port;
         workspace.connect(
             "crm",
             &format!("kind=pg\nendpoint=127.0.0.1:{postgres}/postgres\naccount=postgres\n\n"),

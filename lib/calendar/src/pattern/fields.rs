@@ -76,7 +76,8 @@ impl Days for CronDays {
         let length = usize::from(date.days_in_month().unsigned_abs());
         let pattern = self.by_length.get(length - 28).unwrap_or(&self.by_length[0]);
         let weekday = date.weekday().to_sunday_zero_offset().unsigned_abs();
-        let (month, day) = (date.month().unsigned_abs(), date.day().unsigned_abs());
+        let month = date.month().unsigned_abs();
+        let day = date.day().unsigned_abs();
         let weekday = Weekday::from_days_from_sunday(weekday.into());
         pattern.day_match(date.year().into(), month.into(), day.into(), weekday) == Ok(true)
     }

@@ -25,7 +25,8 @@ pub(crate) fn parse(text: &str) -> Result<ParsedPattern, ScheduleDiagnostic> {
         ));
     }
     let fields = fields::split(text)?;
-    let (hour, minute) = (&fields[HOUR], &fields[MINUTE]);
+    let hour = &fields[HOUR];
+    let minute = &fields[MINUTE];
     if let Ok(schedule) = Schedule::from_str(text) {
         return Ok(ParsedPattern::new(schedule, hour, minute));
     }

@@ -69,7 +69,9 @@ fn duplicate_name_panics() {
 
 #[tokio::test]
 async fn serves_metrics_and_health_until_shutdown() {
-    let (registry, health, tasks) = (Registry::new(), Health::new(), Tasks::new());
+    let registry = Registry::new();
+    let health = Health::new();
+    let tasks = Tasks::new();
     let entries = registry.component("raft").counter("entries", "Entries applied");
     let loopback = "127.0.0.1:0".parse().unwrap();
     let (endpoint, address) = Endpoint::bind(loopback, false, registry, health.clone()).await.unwrap();
@@ -98,7 +100,8 @@ async fn serves_metrics_and_health_until_shutdown() {
 
 #[tokio::test]
 async fn scrape_evicts_an_idle_connection() {
-    let (tasks, loopback) = (Tasks::new(), "127.0.0.1:0".parse().unwrap());
+    let tasks = Tasks::new();
+    let loopback = "127.0.0.1:0".parse().unwrap();
     let (endpoint, address) = Endpoint::bind(loopback, false, Registry::new(), Health::new()).await.unwrap();
     tasks.spawn("metrics", OnFailure::StopProcess, endpoint.run(tasks.token()));
     let mut idle = Vec::new();

@@ -49,7 +49,8 @@ async fn logged_failure_does_not_cancel() {
 #[tokio::test]
 async fn fatal_failure_cancels_all_groups() {
     let tasks = Tasks::new();
-    let (first, second) = (tasks.group(), tasks.group());
+    let first = tasks.group();
+    let second = tasks.group();
     first.spawn("test.store", OnFailure::StopProcess, async { Err(io::Error::other("disk full")) });
     second.stopping().await;
     let failure = tasks.failure().unwrap();

@@ -23,7 +23,8 @@ use crate::syntax::source::Span;
 /// cannot be inferred.
 pub(crate) fn declared(job: &JobFields) -> Option<Data> {
     let tasks = || job.tasks.value().into_iter().flat_map(|list| &list.tasks).map(|task| &task.value);
-    let (mut inputs, mut outputs): (Vec<Input>, Vec<Output>) = (Vec::new(), Vec::new());
+    let mut inputs: Vec<Input> = Vec::new();
+    let mut outputs: Vec<Output> = Vec::new();
     // Explicit outputs take precedence over those inferred from transfers, because they may carry more
     // settings.
     let explicit = values(&job.outputs).chain(tasks().flat_map(|task| values(&task.outputs)));

@@ -104,7 +104,8 @@ impl Services {
                 let port = port_name(metrics.port.value().map(|name| &name.0), &task.ports);
                 task.metrics = Some(MetricsEndpoint { port, path: metrics.path.value()?.0.clone() });
             }
-            let (update, default) = (fields.update.value()?, UpdatePolicy::default_for(job.tasks.first()?));
+            let update = fields.update.value()?;
+            let default = UpdatePolicy::default_for(job.tasks.first()?);
             let update = UpdatePolicy {
                 max_parallel: update.max_parallel.value()?.narrow()?,
                 min_healthy: update.min_healthy.value()?.0,
@@ -138,7 +139,8 @@ fn leader(fields: &LeaderFields) -> Option<Leader> {
 
 fn service_task(fields: &ProcessFields, reader: &mut Reader<'_>) -> Option<ServiceTask> {
     let ports = fields.ports.value().map(|ports| ports.0.clone()).unwrap_or_default();
-    let (health, restart) = (fields.health.value()?, fields.restart.value()?);
+    let health = fields.health.value()?;
+    let restart = fields.restart.value()?;
     Some(ServiceTask {
         health: Health {
             check: health_check(health, &ports, reader)?,

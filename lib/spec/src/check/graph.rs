@@ -117,7 +117,8 @@ fn add_group_edges(list: &TaskList, after: &mut [Vec<Edge>]) -> Vec<Option<usize
 /// Reports dependencies that contradict the order `tasks`, `on_failure`, `finally`.
 fn check_roles(list: &TaskList, after: &[Vec<Edge>], reader: &mut Reader<'_>) {
     for ((task, &role), edges) in list.tasks.iter().zip(&list.roles).zip(after) {
-        let (name, own) = (describe_task(&task.value), role.as_str());
+        let name = describe_task(&task.value);
+        let own = role.as_str();
         for edge in edges.iter().filter(|edge| list.roles[edge.from] > role) {
             let later = list.roles[edge.from].as_str();
             let message = format!("{name} is in `{own}`, so it cannot depend on a task in `{later}`");
@@ -152,7 +153,9 @@ fn positions(list: &TaskList, reader: &mut Reader<'_>) -> BTreeMap<String, usize
             continue;
         };
         let before = list.tasks[first].value.name.valid().map_or(list.tasks[first].span, |name| name.span);
-        let (text, first, second) = (quote(&name.value.0), before.line, name.span.line);
+        let text = quote(&name.value.0);
+        let first = before.line;
+        let second = name.span.line;
         let message = format!("duplicate task name {text} on lines {first} and {second}");
         reader.report(
             name.diagnostic(Code::TaskName, message)

@@ -35,7 +35,8 @@ pub(super) fn check(job: &JobFields, schedule: &Spanned<ScheduleFields>, reader:
         return;
     }
     let name = |slot: &Slot<Name>| slot.value().map(|name| name.0.clone()).unwrap_or_default();
-    let (tenant, job) = (name(&job.tenant), name(&job.name));
+    let tenant = name(&job.tenant);
+    let job = name(&job.name);
     match CompiledSchedule::new(&partial.when, ScheduleOwner { tenant: &tenant, job: &job, calendar: None }) {
         Ok(_) => {
             for error in warnings(&partial.when) {

@@ -227,7 +227,8 @@ fn check_memory_max(resources: &ResourceFields, reader: &mut Reader<'_>) {
     if max.value.0 >= memory.value.0 {
         return;
     }
-    let (requested, limit) = (with_separators(memory.value.0), with_separators(max.value.0));
+    let requested = with_separators(memory.value.0);
+    let limit = with_separators(max.value.0);
     let message = format!("`memory_max` ({limit} bytes) is less than `memory` ({requested} bytes)");
     let mut diagnostic = max
         .diagnostic(Code::MemoryMax, message)

@@ -197,7 +197,8 @@ mod tests {
         let span = Span { length: characters(part), ..source.span_at(line.find(part).unwrap()) };
         let text = Diagnostic::new(Code::Invalid, span, "wrong").render(&source, false);
         let mut rows = text.lines().filter_map(|row| Some(row.split_once(" | ")?.1));
-        let (excerpt, carets) = (rows.next().unwrap(), rows.next().unwrap());
+        let excerpt = rows.next().unwrap();
+        let carets = rows.next().unwrap();
         (excerpt.to_owned(), carets.find('^').unwrap(), carets.matches('^').count())
     }
 

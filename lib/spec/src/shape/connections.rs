@@ -29,7 +29,8 @@ impl Shape for Connections {
             let names = OneOrMore::<Name>::read(node, reader)?.0.into_iter().map(|name| name.value.0);
             names.map(|name| (name.clone(), name.to_uppercase().replace(['-', '.'], "_") + "_")).collect()
         };
-        let (mut env, mut used) = (Vec::new(), BTreeSet::new());
+        let mut env = Vec::new();
+        let mut used = BTreeSet::new();
         for (name, prefix) in &prefixes {
             let problem = if !NameKind::Object.is_valid(name) {
                 "has an invalid name; see `berth connection list`"

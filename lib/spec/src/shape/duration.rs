@@ -29,7 +29,8 @@ impl<const MIN: u64, const MAX: u64> Shape for DurationIn<MIN, MAX> {
         if (MIN..=MAX).contains(&duration.0) {
             return Some(DurationIn(duration));
         }
-        let (min, max) = (Millis(MIN), Millis(MAX));
+        let min = Millis(MIN);
+        let max = Millis(MAX);
         let message = format!("{} is {duration}, but must be between {min} and {max}", quote(reader.field()));
         reader.reject(reader.invalid_value(node.span, message))
     }

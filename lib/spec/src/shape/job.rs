@@ -153,7 +153,8 @@ impl Shape for TaskList {
             return reader.reject(reader.type_error(node, "a list of tasks").help(help));
         };
         if items.len() > TASKS_MAX {
-            let (given, max) = (with_separators(items.len() as u64), with_separators(TASKS_MAX as u64));
+            let given = with_separators(items.len() as u64);
+            let max = with_separators(TASKS_MAX as u64);
             let message = format!("the job has {given} tasks, but the limit is {max}");
             let help = "use `for_each` for tasks that differ only in their input, or split the job";
             return reader.reject(Diagnostic::new(Code::TooLarge, node.span, message).help(help));

@@ -161,7 +161,8 @@ fn read_file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFil
         });
     }
     let fields = FileFields::read(node, reader)?;
-    let (executable, unpack) = (fields.executable.value()?.0, fields.unpack.value()?.0);
+    let executable = fields.executable.value()?.0;
+    let unpack = fields.unpack.value()?.0;
     let output = |reference: &OutputReference, directory| FileContent::Output {
         reference: reference.0.clone(),
         directory,

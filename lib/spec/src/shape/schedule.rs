@@ -231,7 +231,8 @@ impl Shape for DeadlineShape {
             return Some(DeadlineShape(Deadline { after: Timeout::read(node, reader)?.0, cancel: false }));
         }
         let fields = DeadlineFields::read(node, reader)?;
-        let (after, cancel) = (fields.after.value()?.0, fields.cancel.value()?.0);
+        let after = fields.after.value()?.0;
+        let cancel = fields.cancel.value()?.0;
         Some(DeadlineShape(Deadline { after, cancel }))
     }
 

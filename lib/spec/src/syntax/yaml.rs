@@ -159,7 +159,8 @@ impl Builder<'_> {
         };
         open.nodes = open.nodes.saturating_add(node.nodes);
         open.bytes = open.bytes.saturating_add(node.bytes);
-        let (nodes, bytes) = (open.nodes, open.bytes);
+        let nodes = open.nodes;
+        let bytes = open.bytes;
         match &mut open.children {
             Children::List(items) => items.push(node),
             Children::Map { entries, key } => match key.take() {

@@ -96,9 +96,11 @@ mod tests {
         let first = Credentials::bootstrap(&dir("first"), 1).unwrap();
         let begin = |name, epoch, new_ca| first.begin_epoch(&dir(name), 1, epoch, new_ca).unwrap();
         let signed = |keys: &Credentials| keys.signed_epoch().unwrap().to_string();
-        let (server, later) = (begin("server", 5, false), begin("later", 6, false));
+        let server = begin("server", 5, false);
+        let later = begin("later", 6, false);
         let forged = signed(&server).replacen('5', "9", 1);
-        let (other_ca, earlier) = (signed(&begin("trial", 7, true)), signed(&begin("earlier", 4, false)));
+        let other_ca = signed(&begin("trial", 7, true));
+        let earlier = signed(&begin("earlier", 4, false));
         for text in ["9", "9.", &forged, &other_ca, &earlier, &signed(&server)] {
             server.observe_epoch(text);
             assert_eq!(server.fenced_by(), None, "{text}");

@@ -238,7 +238,8 @@ fn low_bits(number: u64) -> u8 {
 
 /// Returns the presence bitmap of the given field numbers.
 pub(crate) const fn bits(numbers: &[u64]) -> u64 {
-    let (mut bits, mut at) = (0, 0);
+    let mut bits = 0;
+    let mut at = 0;
     while at < numbers.len() {
         assert!(numbers[at] <= FIELDS_MAX, "a record has at most 64 fields");
         bits |= 1 << (numbers[at] - 1);

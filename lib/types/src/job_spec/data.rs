@@ -209,7 +209,8 @@ impl JobSpec {
         self.tasks.iter().find_map(|task| {
             let ProgramSpec::Transfer(Transfer { from, to, .. }) = &task.program else { return None };
             let part = [from, to].into_iter().filter_map(|location| Uri(location.clone()).size()).min()?;
-            let (name, size) = (&task.name, data.size.as_str());
+            let name = &task.name;
+            let size = data.size.as_str();
             (part < data.size).then(|| {
                 format!(
                     "task `{name}` would transfer only the first {0} of each {size}; transfer the whole \
@@ -300,7 +301,8 @@ impl Events {
 
     /// Returns the implicit `events` parameter, for specs that do not declare it.
     pub fn param() -> Param {
-        let (name, default) = (EVENTS_PARAM.to_owned(), Some(Template::default()));
+        let name = EVENTS_PARAM.to_owned();
+        let default = Some(Template::default());
         Param { name, kind: ParamKind::Text, default, ..Param::default() }
     }
 }

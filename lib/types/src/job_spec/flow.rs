@@ -213,7 +213,9 @@ impl DateField {
     /// Returns this field of a date such as `2026-01-31` as a number.
     pub fn number_in(self, date: &str) -> Option<u64> {
         let mut numbers = date.split('-').map(|part| part.parse::<u64>().ok());
-        let (year, month, day) = (numbers.next()??, numbers.next()??, numbers.next()??);
+        let year = numbers.next()??;
+        let month = numbers.next()??;
+        let day = numbers.next()??;
         match self {
             DateField::Whole => None,
             DateField::Month => Some(month),

@@ -163,7 +163,8 @@ impl fmt::Display for Constraint {
 
 /// Compares strings in version order, treating runs of digits as numbers.
 fn compare_versions(one: &str, other: &str) -> Ordering {
-    let (mut one, mut other) = (one, other);
+    let mut one = one;
+    let mut other = other;
     loop {
         let order = match (digits(one), digits(other)) {
             (0, _) | (_, 0) => {
@@ -174,7 +175,8 @@ fn compare_versions(one: &str, other: &str) -> Ordering {
                 a.cmp(&b)
             }
             (a, b) => {
-                let (first, second) = (one[..a].trim_start_matches('0'), other[..b].trim_start_matches('0'));
+                let first = one[..a].trim_start_matches('0');
+                let second = other[..b].trim_start_matches('0');
                 (one, other) = (&one[a..], &other[b..]);
                 first.len().cmp(&second.len()).then(first.cmp(second))
             }

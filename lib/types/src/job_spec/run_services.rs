@@ -43,7 +43,8 @@ impl RunServices {
                     all | services.only(at) | sets.get(usize::from(at)).copied().unwrap_or_default()
                 })
             };
-            let (used, required) = (inherit(&services.used), inherit(&services.required));
+            let used = inherit(&services.used);
+            let required = inherit(&services.required);
             services.used.push(used);
             services.required.push(if task.trigger.forbids_failure() {
                 required

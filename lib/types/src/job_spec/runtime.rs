@@ -379,7 +379,8 @@ impl VolumeMount {
                 if other.name == volume.name {
                     return Some(format!("volume `{}` is listed twice", volume.name));
                 }
-                let (one, two) = (format!("{}/", other.path), format!("{}/", volume.path));
+                let one = format!("{}/", other.path);
+                let two = format!("{}/", volume.path);
                 if one.starts_with(&two) || two.starts_with(&one) {
                     return Some(format!("mount points {} and {} overlap", other.path, volume.path));
                 }

@@ -118,7 +118,8 @@ fn check_tree(files: &[UploadedFile]) -> Result<(), Error> {
         path: path[..path.floor_char_boundary(SHOWN_MAX)].into(),
         problem,
     };
-    let (mut paths, mut dirs) = (BTreeSet::new(), BTreeSet::new());
+    let mut paths = BTreeSet::new();
+    let mut dirs = BTreeSet::new();
     for UploadedFile { path, .. } in files {
         if let Some(problem) = TaskFile::path_error(path) {
             return Err(invalid(path, problem));

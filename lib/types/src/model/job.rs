@@ -274,7 +274,8 @@ digest!(SpecRecord { 1: users, 2: key, 3: classes } without {
 impl SpecRecord {
     /// Creates a record for `spec`. `classes` must hold the request class of each task.
     pub fn new(spec: Arc<JobSpec>, users: u64, classes: Vec<ClassHandle>) -> SpecRecord {
-        let (dependents, key) = (Arc::new(dependents_of(&spec)), hash::fingerprint(&*spec));
+        let dependents = Arc::new(dependents_of(&spec));
+        let key = hash::fingerprint(&*spec);
         let mut edges = output_edges_of(&spec);
         let each_edges: BTreeSet<(u16, u16)> = (0u16..)
             .zip(&spec.tasks)
@@ -284,7 +285,8 @@ impl SpecRecord {
             .collect();
         let item_edges = take_item_edges(&spec, &mut edges);
         let reversed: BTreeSet<(u16, u16)> = edges.iter().map(|&(source, reader)| (reader, source)).collect();
-        let (output_edges, input_edges) = (edges.into_iter().collect(), reversed.into_iter().collect());
+        let output_edges = edges.into_iter().collect();
+        let input_edges = reversed.into_iter().collect();
         let memory = SpecRecord::memory_of(&spec);
         let mut by_name: Vec<u16> = (0..=u16::MAX).take(spec.tasks.len()).collect();
         by_name.retain(|position| !spec.tasks[usize::from(*position)].is_entry());
@@ -364,7 +366,9 @@ impl Stored for SpecRecord {
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, Error> {
-        let (spec, users, classes) = (Arc::<JobSpec>::read(from)?, u64::read(from)?, Vec::read(from)?);
+        let spec = Arc::<JobSpec>::read(from)?;
+        let users = u64::read(from)?;
+        let classes = Vec::read(from)?;
         if classes.len() != spec.tasks.len() {
             return Err(Error::Invalid("a spec must have one request class per task"));
         }

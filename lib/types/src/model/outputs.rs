@@ -228,7 +228,8 @@ mod tests {
 
     #[test]
     fn report_round_trips_and_only_listed_files_are_files() {
-        let (real, forged) = ("0a".repeat(32), "0b".repeat(32));
+        let real = "0a".repeat(32);
+        let forged = "0b".repeat(32);
         let report = format!("a=blob:{real}\na=blob:{forged}\nb=1<2\r\r\nc<{forged} 7\n<{real}\n");
         let outputs = Outputs::parse(report.as_bytes()).unwrap();
         assert_eq!(outputs.to_string(), report);

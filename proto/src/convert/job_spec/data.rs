@@ -30,8 +30,8 @@ pub(super) fn to_proto(data: &Data) -> v1::Data {
         optional,
     };
     let output = |Output { uri, readers, shared }| v1::DataOutput { uri: uri.to_string(), readers, shared };
-    let (inputs, outputs) =
-        (inputs.into_iter().map(input).collect(), outputs.into_iter().map(output).collect());
+    let inputs = inputs.into_iter().map(input).collect();
+    let outputs = outputs.into_iter().map(output).collect();
     v1::Data { size: size.as_str().to_owned(), timezone, inputs, outputs, rebuilds }
 }
 

@@ -61,7 +61,8 @@ impl Row {
     fn read(bytes: &[u8; ROW_BYTES]) -> Row {
         let [key, position, third, fourth, oldest_ms] =
             std::array::from_fn(|at| u64::from_le_bytes(bytes.as_chunks().0[at]));
-        let (start, end) = ((position >> 32) as u32, position as u32);
+        let start = (position >> 32) as u32;
+        let end = position as u32;
         match key {
             CHUNK_KEY => Row::Chunk(ChunkEntry { start, end, weight: third, newest_ms: fourth, oldest_ms }),
             key => Row::Stream { key, start, end, offsets: third..fourth },
@@ -84,8 +85,8 @@ pub(crate) fn add(
     chunk: &Chunk,
     compressed_len: usize,
 ) -> io::Result<ChunkEntry> {
-    let (start, end) =
-        (last.end, u32::try_from(last.end as usize + compressed_len).map_err(io::Error::other)?);
+    let start = last.end;
+    let end = u32::try_from(last.end as usize + compressed_len).map_err(io::Error::other)?;
     let mut streams: BTreeMap<u64, Range<u64>> = BTreeMap::new();
     for fragment in &chunk.fragments {
         let Some(key) = fragment.source.stream_key() else { continue };
@@ -107,7 +108,8 @@ pub(crate) fn add(
 /// is listed as an empty chunk, so that all replicas keep the same offsets. A torn write at the end is left
 /// out.
 pub(crate) fn rebuild(segment: &[u8]) -> io::Result<(Vec<u8>, ChunkEntry)> {
-    let (mut rows, mut last) = (Vec::new(), ChunkEntry::default());
+    let mut rows = Vec::new();
+    let mut last = ChunkEntry::default();
     for start in memchr::memmem::find_iter(segment, FRAME_MAGIC) {
         let Some(corrupt_len) = start.checked_sub(last.end as usize) else { continue };
         let Ok(length) = zstd::zstd_safe::find_frame_compressed_size(&segment[start..]) else { continue };

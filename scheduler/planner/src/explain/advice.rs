@@ -37,8 +37,8 @@ fn from_pools(state: &State, step: &Step, missing: u64) -> Vec<String> {
         return Vec::new();
     }
     let advice = scaling::offers_for(state, state.step_class(step)).map(|offer| {
-        let (pool, instances) =
-            (offer.pool, missing.div_ceil(size::node_fits(&offer.facts, state.task_spec(step)).max(1)));
+        let pool = offer.pool;
+        let instances = missing.div_ceil(size::node_fits(&offer.facts, state.task_spec(step)).max(1));
         match instances.saturating_sub(offer.headroom.into()) {
             0 if instances == 1 => format!("wait for a new instance in pool `{pool}`"),
             0 => format!("wait for {instances} new instances in pool `{pool}`"),
@@ -69,13 +69,17 @@ fn for_gang(state: &State, handle: StepHandle, nodes: &[NodeHandle], missing: u6
 /// Suggests a guarantee for the step's tenant, if other tenants are using enough capacity above their own
 /// guarantees on these nodes for preemption to help.
 fn guarantee(state: &State, step: &Step, nodes: &[NodeHandle]) -> Option<String> {
-    let (quotas, tenant, request) =
-        (&state.index().quotas, state.tenant_of_step(step), state.request_of(step));
+    let quotas = &state.index().quotas;
+    let tenant = state.tenant_of_step(step);
+    let request = state.request_of(step);
     let gang_size = state.placed_together(step);
-    let (mut missing, mut short, mut nodes) = (u64::from(gang_size), BTreeSet::new(), nodes.iter());
+    let mut missing = u64::from(gang_size);
+    let mut short = BTreeSet::new();
+    let mut nodes = nodes.iter();
     while missing > 0 {
         let handle = *nodes.next()?;
-        let (node, holders) = (state.node(handle), holders(state, &[handle]));
+        let node = state.node(handle);
+        let holders = holders(state, &[handle]);
         let free = |resource| {
             node.capacity.get(resource).saturating_sub(state.index().used_on(handle).get(resource))
         };
@@ -94,13 +98,15 @@ fn guarantee(state: &State, step: &Step, nodes: &[NodeHandle]) -> Option<String>
         );
         missing -= slots;
     }
-    let (balance, requested) = (&quotas.account(tenant).tree, request.times(gang_size));
+    let balance = &quotas.account(tenant).tree;
+    let requested = request.times(gang_size);
     short.retain(|resource| balance.unused(*resource) < requested.get(*resource));
     let amounts = short.iter().map(|&resource| {
         let name = state.resource_name(resource);
         format!("{name}={}", resources::display(name, balance.used.get(resource) + requested.get(resource)))
     });
-    let (name, amounts) = (&state.tenant(tenant).name, amounts.collect::<Vec<_>>().join(","));
+    let name = &state.tenant(tenant).name;
+    let amounts = amounts.collect::<Vec<_>>().join(",");
     (!short.is_empty()).then(|| {
         format!(
             "set a guarantee, so that tenants above their own guarantees are preempted: `berth tenant \

@@ -74,7 +74,8 @@ const NAMES_MAX: usize = 10;
 
 impl<'a> Survey<'a> {
     pub(super) fn of(state: &'a State, step: &Step, reserved: &ReservedCapacity) -> Survey<'a> {
-        let (class, ties) = (state.class(state.step_class(step)), state.affinities(step));
+        let class = state.class(state.step_class(step));
+        let ties = state.affinities(step);
         let mut survey = Survey::default();
         let pinned = state.pinned_node(step.run);
         for (handle, node) in
@@ -163,7 +164,8 @@ pub(super) fn explain(state: &State, step: &Step, reserved: &ReservedCapacity) -
     if let Some(never) = size::too_large(state, state.task_spec(step)) {
         return format!("never fits: {never}");
     }
-    let (survey, gang_size) = (Survey::of(state, step, reserved), state.placed_together(step));
+    let survey = Survey::of(state, step, reserved);
+    let gang_size = state.placed_together(step);
     let capacity = survey.capacity();
     if gang_size > 1 && capacity < gang_size.into() && !survey.full.is_empty() {
         return format!("the gang needs capacity for {gang_size} tasks, but only {capacity} fit now");
@@ -187,7 +189,8 @@ fn explain_pinned(
     step: &Step,
     reserved: &ReservedCapacity,
 ) -> String {
-    let (class, ties) = (state.class(state.step_class(step)), &state.affinities(step));
+    let class = state.class(state.step_class(step));
+    let ties = &state.affinities(step);
     let (words, are, were) = match tie.volume {
         None => (tie.describe(), "are", "were"),
         Some(_) => (tie.describe(), "is", "was"),

@@ -30,7 +30,8 @@ impl ReservedCapacity {
         for (other, reservation) in state.reservations().into_iter().take_while(|(other, _)| *other != handle)
         {
             let step = state.step(other);
-            let (request, tasks) = (state.request_of(step), reservation.tasks(state.placed_together(step)));
+            let request = state.request_of(step);
+            let tasks = reservation.tasks(state.placed_together(step));
             reserved.quotas.allocate(state.tenant_of_step(step), state.claim_of(step), tasks);
             reservation
                 .nodes

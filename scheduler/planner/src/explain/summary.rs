@@ -27,8 +27,9 @@ pub struct Explanation {
 /// Explains a step, or returns `None` if it is not waiting for placement.
 pub fn explain_step(state: &State, handle: StepHandle) -> Option<Explanation> {
     let key = state.queue_key(handle).filter(|_| state.permit_wait_reason(state.step(handle)).is_none())?;
-    let (step, reserved, quotas) =
-        (state.step(handle), ReservedCapacity::for_step(state, handle), &state.index().quotas);
+    let step = state.step(handle);
+    let reserved = ReservedCapacity::for_step(state, handle);
+    let quotas = &state.index().quotas;
     let ahead = state.queue_of(key.tenant).take_while(|other| **other < key);
     let tasks_ahead = ahead.map(|other| u64::from(state.placeable(state.step(other.step)))).sum();
     let survey = Survey::of(state, step, &reserved);
@@ -53,7 +54,8 @@ pub fn explain_step(state: &State, handle: StepHandle) -> Option<Explanation> {
             advice,
         });
     }
-    let (holders, advice) = (holders(state, &survey.full), advice::for_capacity(state, handle, &survey));
+    let holders = holders(state, &survey.full);
+    let advice = advice::for_capacity(state, handle, &survey);
     Some(Explanation { tasks_ahead, excluded, holders, withholders: Vec::new(), advice })
 }
 

@@ -268,8 +268,11 @@ fn unused_volume_is_released() {
         cluster.place(cluster.task(run, 0, 0), node).unwrap()
     };
     let fail_to_start = |cluster: &mut Cluster, attempt| {
-        let (reason, usage) = (EndReason::StartFailed("image not found".into()), Usage::default());
-        let (started, at, output) = (None, cluster.now, Vec::new());
+        let reason = EndReason::StartFailed("image not found".into());
+        let usage = Usage::default();
+        let started = None;
+        let at = cluster.now;
+        let output = Vec::new();
         let fault = FailureSource::Task;
         cluster.report(
             attempt,
@@ -285,12 +288,14 @@ fn unused_volume_is_released() {
             },
         );
     };
-    let (one, two) = (place(&mut cluster, "one"), place(&mut cluster, "two"));
+    let one = place(&mut cluster, "one");
+    let two = place(&mut cluster, "two");
     fail_to_start(&mut cluster, one);
     assert_eq!(volume_count(&cluster), 1, "another attempt is about to use it");
     fail_to_start(&mut cluster, two);
     assert_eq!(volume_count(&cluster), 0);
-    let (one, two) = (place(&mut cluster, "three"), place(&mut cluster, "four"));
+    let one = place(&mut cluster, "three");
+    let two = place(&mut cluster, "four");
     cluster.end(one, EndReason::Succeeded);
     fail_to_start(&mut cluster, two);
     assert_eq!(volume_count(&cluster), 1, "it has files");

@@ -108,8 +108,8 @@ impl fmt::Display for UnschedulableTask {
         write!(f, "task {} never fits: ", self.name)?;
         match &self.obstacle {
             Obstacle::Limit { tenant, resource, requested, limit } => {
-                let (requested, limit) =
-                    (resources::display(resource, *requested), resources::display(resource, *limit));
+                let requested = resources::display(resource, *requested);
+                let limit = resources::display(resource, *limit);
                 write!(f, "it requests {requested} {resource}, but tenant {tenant} is limited to {limit}")
             }
             Obstacle::Gang { tasks, capacity } => {

@@ -72,7 +72,8 @@ pub(super) struct PendingStep<'a> {
 
 impl<'a> PendingStep<'a> {
     pub(super) fn new(state: &'a State, handle: StepHandle, group: &'a Group) -> PendingStep<'a> {
-        let (step, request) = (state.step(handle), &group.request);
+        let step = state.step(handle);
+        let request = &group.request;
         PendingStep {
             handle,
             step,
@@ -179,11 +180,14 @@ impl<'a> ClusterModel<'a> {
         max: usize,
         include: impl Fn(&Self, TenantHandle, &Resources) -> bool,
     ) -> Vec<Grant<'a>> {
-        let (state, mut grants) = (self.state, Vec::new());
+        let state = self.state;
+        let mut grants = Vec::new();
         let kept = state.tables().kept_capacity().iter();
         for (handle, node) in kept.flat_map(|(step, nodes)| nodes.iter().map(move |node| (*step, *node))) {
-            let (step, Some(node)) = (state.step(handle), self.hosts.slot(node)) else { continue };
-            let (tenant, claim) = (state.tenant_of_step(step), state.claim_of(step));
+            let step = state.step(handle);
+            let Some(node) = self.hosts.slot(node) else { continue };
+            let tenant = state.tenant_of_step(step);
+            let claim = state.claim_of(step);
             if !state.may_restart_on(step, self.hosts.handle(node))
                 || !self.hosts.fits(node, claim.resources)
                 || self.quota(tenant).excess(claim, 1).is_some()
@@ -229,7 +233,8 @@ impl<'a> ClusterModel<'a> {
 
     /// For an instance of a service, returns the nodes of all instances and its own index.
     fn instances_of(&mut self, pending: &PendingStep<'_>) -> Option<(&mut InstanceNodes, u32)> {
-        let (job, index) = (pending.group.service?, self.state.run(pending.step.run).cause.instance_index()?);
+        let job = pending.group.service?;
+        let index = self.state.run(pending.step.run).cause.instance_index()?;
         Some((
             self.instances.entry(job).or_insert_with(|| InstanceNodes::of(self.state, self.hosts, job)),
             index,

@@ -118,7 +118,8 @@ impl<'a> FairQueue<'a> {
         waiting: impl Iterator<Item = (TenantHandle, Option<&'a Resources>)>,
     ) -> FairQueue<'a> {
         let mut fair_queue = FairQueue { branches: Vec::new(), at_root: BinaryHeap::new(), total };
-        let (mut known, mut requests) = (BTreeMap::new(), BTreeMap::new());
+        let mut known = BTreeMap::new();
+        let mut requests = BTreeMap::new();
         for (tenant_index, (tenant, request)) in
             waiting.enumerate().filter(|(_, (_, request))| request.is_some())
         {
@@ -127,10 +128,12 @@ impl<'a> FairQueue<'a> {
                 .into_iter()
                 .chain(quotas.path(tenant).map(|(ancestor, _)| Party::Tree(ancestor)))
                 .collect();
-            let (mut parent, grants) = (None, state.tenant(tenant).grants);
+            let mut parent = None;
+            let grants = state.tenant(tenant).grants;
             for party @ (Party::Tree(owner) | Party::Own(owner)) in path.into_iter().rev() {
                 let at = *known.entry(party).or_insert_with(|| {
-                    let (name, weight) = (&state.tenant(owner).name, weight_of(state, party));
+                    let name = &state.tenant(owner).name;
+                    let weight = weight_of(state, party);
                     fair_queue.branches.push(Branch {
                         party,
                         name,
@@ -365,7 +368,10 @@ mod tests {
         fn compare_large_matches_cross_multiplication(
             a in 0u64.., b in 1u64.., c in 0u64.., d in 1u64..,
         ) {
-            let (a, b, c, d) = (u128::from(a), u128::from(b), u128::from(c), u128::from(d));
+            let a = u128::from(a);
+            let b = u128::from(b);
+            let c = u128::from(c);
+            let d = u128::from(d);
             prop_assert_eq!(compare_large((a, b), (c, d)), (a * d).cmp(&(c * b)));
         }
     }

@@ -119,7 +119,8 @@ impl<'a> Pass<'a> {
         pending: &mut PendingStep<'a>,
         reserved: &[Slot],
     ) -> ServeResult {
-        let (gang_size, before) = (pending.group.gang_size, pending.assigned.len());
+        let gang_size = pending.group.gang_size;
+        let before = pending.assigned.len();
         // A gang may exceed `max`. Otherwise a stream of small tasks could starve it.
         let granted = self.grants.len();
         if granted > 0 && (granted >= self.max || granted + gang_size as usize > TRANSITIONS_MAX) {

@@ -123,7 +123,8 @@ impl Planner {
             let cursor = cursors
                 .entry(grant.step)
                 .or_insert(TaskCursor { ready: step.first_task, unopened: step.opened });
-            let (node, epoch) = (model.hosts.handle(grant.node), model.hosts.node(grant.node).epoch);
+            let node = model.hosts.handle(grant.node);
+            let epoch = model.hosts.node(grant.node).epoch;
             Placement { task: cursor.next(state, step), node, epoch }
         });
         placements.collect()

@@ -114,7 +114,8 @@ impl PreemptionPass {
 
     /// Frees capacity for tenants that have a guarantee.
     fn preempt(&mut self, model: &mut ClusterModel<'_>, carried: &mut PreemptionState) {
-        let (mut search, mut unsuccessful) = (VictimSearch::new(carried.start, self.now), BTreeSet::new());
+        let mut search = VictimSearch::new(carried.start, self.now);
+        let mut unsuccessful = BTreeSet::new();
         let mut found: Vec<Reserve> = Vec::new();
         let quotas = &model.state.index().quotas;
         // Under contention, capacity that looks free may be reserved or still in use, so a placement pass
@@ -127,8 +128,8 @@ impl PreemptionPass {
             if search.is_exhausted() {
                 return ServeResult::Stop;
             }
-            let (own, is_covered) =
-                (self.waits_for.get(&pending.group.tenant).copied(), model.is_covered(pending));
+            let own = self.waits_for.get(&pending.group.tenant).copied();
+            let is_covered = model.is_covered(pending);
             let is_behind_own =
                 own.is_some_and(|(reserved, covered)| reserved < position && (covered || !is_covered));
             if is_behind_own || carried.skipped.contains(&pending.handle) {

@@ -80,7 +80,8 @@ impl TestLeader {
     }
 
     fn end(&mut self, attempt: AttemptHandle, reason: EndReason) {
-        let (node, at) = (self.cluster.state.attempt(attempt).node, self.cluster.now);
+        let node = self.cluster.state.attempt(attempt).node;
+        let at = self.cluster.now;
         let update = AttemptUpdate::Ended {
             reason,
             started: Some(at),
@@ -92,7 +93,9 @@ impl TestLeader {
             progress: None,
         };
         let record = self.cluster.state.node(node);
-        let (epoch, journal, sequence) = (record.epoch, record.journal, record.reported + 1);
+        let epoch = record.epoch;
+        let journal = record.journal;
+        let sequence = record.reported + 1;
         let reports = vec![berth_types::command::AttemptReport { sequence, attempt, update }];
         self.apply(Command::Report(berth_types::command::NodeReport { node, epoch, journal, reports }));
     }

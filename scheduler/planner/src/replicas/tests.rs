@@ -39,11 +39,13 @@ impl TestService {
     /// Runs under a load that is given in connections. Each uses 10 millicores and adds 1 to the metric. Returns
     /// the replica count after each change.
     fn run(&mut self, seconds: u32, load: impl Fn(u32) -> u32) -> Vec<u32> {
-        let (mut counts, mut calendar) = (Vec::new(), ScheduleCache::default());
+        let mut counts = Vec::new();
+        let mut calendar = ScheduleCache::default();
         for second in 0..seconds {
             self.cluster.sleep(INTERVAL);
             self.run_node();
-            let (state, time) = (&self.cluster.state, self.cluster.now);
+            let state = &self.cluster.state;
+            let time = self.cluster.now;
             if let Some(node) = self.reporter {
                 let report = self.report(load(second));
                 self.scaler.record(state, node, report, Millis(time.0));
@@ -92,7 +94,8 @@ impl TestService {
             cpu_millis: Some((10 * load / count).into()),
             metric: Some(f64::from(load) / f64::from(count)),
         });
-        let (active, waiting) = (load.into(), if count == 0 { load.into() } else { 0 });
+        let active = load.into();
+        let waiting = if count == 0 { load.into() } else { 0 };
         LoadReport {
             instances: instances.collect(),
             traffic: vec![Traffic { job: self.job, active, waiting, new: 0 }],

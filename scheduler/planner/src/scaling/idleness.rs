@@ -27,7 +27,8 @@ impl IdleTracker {
     pub fn observe(&mut self, state: &State, now: Timestamp) {
         let idle = state.tables().instances().iter().filter_map(|(name, _)| {
             let handle = state.node_named(name).filter(|node| state.node(*node).state == NodeState::Ready)?;
-            let (reported, services) = (state.node(handle).reported, hash_services(state, handle)?);
+            let reported = state.node(handle).reported;
+            let services = hash_services(state, handle)?;
             let previous =
                 self.idle.get(name).filter(|idle| idle.reported == reported || idle.services != services);
             let since = previous.map_or(now, |idle| idle.since.min(now));

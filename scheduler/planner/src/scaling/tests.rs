@@ -293,7 +293,8 @@ fn late_instance_is_drained_and_removed() {
 
 #[test]
 fn task_fits_if_new_instance_would() {
-    let (mut pool, mut small) = (TestPool::new(0, 1), test_node("small"));
+    let mut pool = TestPool::new(0, 1);
+    let mut small = test_node("small");
     small.facts.capacity.insert("cpu".into(), 3000);
     pool.cluster.execute(Command::RegisterNode(small));
     let run = pool.submit(1, 4);

@@ -185,7 +185,9 @@ impl<O> Driver<O> {
     /// Increases the election timeout if there is evidence that it was too short. A leader crash is not such
     /// evidence.
     fn detect_failure(&mut self) {
-        let (term, has_leader, is_leader) = (self.term(), self.leader().is_some(), self.is_leader());
+        let term = self.term();
+        let has_leader = self.leader().is_some();
+        let is_leader = self.is_leader();
         let election = &mut self.election;
         let mut failure = None;
         if is_leader {

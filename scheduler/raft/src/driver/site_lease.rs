@@ -54,7 +54,9 @@ impl<O> Driver<O> {
         self.site_lease.advance(1);
         self.enforce_site_lease();
         if self.tick.is_multiple_of(RENEWAL_TICKS) {
-            let (from, index, log_term) = (self.member, self.site_lease.clock, self.seed);
+            let from = self.member;
+            let index = self.site_lease.clock;
+            let log_term = self.seed;
             let request = |to| Message { msg_type: REQUEST, from, to, index, log_term, ..Message::default() };
             self.out.messages.extend(self.membership.other_site(from).map(request));
         }
@@ -155,7 +157,8 @@ mod tests {
         let mut cluster = partitioned();
         let (id, _) = cluster.leader().unwrap();
         let leader = cluster.member(id);
-        let (index, log_term) = (leader.driver.site_lease.clock, leader.driver.seed);
+        let index = leader.driver.site_lease.clock;
+        let log_term = leader.driver.seed;
         leader.step(Input::TicksMissed { ticks: 200 });
         leader.step(Input::Message(Message {
             msg_type: GRANT,

@@ -185,7 +185,8 @@ impl<O> Driver<O> {
     pub(super) fn expire_snapshots(&mut self) {
         let oldest = self.tick.saturating_sub(self.settings.snapshot_timeout_ticks);
         let progress = self.raw.raft.prs();
-        let (mut done, mut timed_out) = (Vec::new(), Vec::new());
+        let mut done = Vec::new();
+        let mut timed_out = Vec::new();
         for (peer, since) in &self.snapshots.receivers {
             let is_receiving =
                 progress.get(*peer).is_some_and(|progress| progress.state == raft::ProgressState::Snapshot);

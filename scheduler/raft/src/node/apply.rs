@@ -102,8 +102,9 @@ impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
 
     fn build(&self, job: SnapshotJob<M::View>) {
         let snapshots = Arc::clone(&self.snapshots);
-        let (queue, input_queue, metrics) =
-            (self.queue.clone(), self.input_queue.clone(), Arc::clone(&self.metrics));
+        let queue = self.queue.clone();
+        let input_queue = self.input_queue.clone();
+        let metrics = Arc::clone(&self.metrics);
         let started = threads::start("raft-snapshot", move || {
             // On Linux this affects only the calling thread. Failure is harmless.
             let _ = rustix::process::nice(SNAPSHOT_NICENESS);

@@ -201,8 +201,9 @@ impl<O: Send + 'static> EventLoop<O> {
     fn fetch(&mut self, fetch: Fetch) {
         let entry = fetch.manifest.header.entry;
         tracing::info!(peer = fetch.from, log.index = entry.index, "fetching a snapshot");
-        let (input_queue, metrics, stop) =
-            (self.input_queue.clone(), Arc::clone(&self.metrics), self.stop.clone());
+        let input_queue = self.input_queue.clone();
+        let metrics = Arc::clone(&self.metrics);
+        let stop = self.stop.clone();
         self.fetcher.start(fetch, async move |fetched| {
             let input = match fetched {
                 FetchResult::Complete(manifest) => {

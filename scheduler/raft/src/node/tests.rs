@@ -74,7 +74,8 @@ impl Members {
         }
         let addresses = listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
         let directory = tempfile::tempdir().unwrap();
-        let (settings, starts) = (cluster::settings(), AtomicU64::new(1));
+        let settings = cluster::settings();
+        let starts = AtomicU64::new(1);
         (Self { directory, addresses, lists_peers: true, settings, starts }, listeners)
     }
 

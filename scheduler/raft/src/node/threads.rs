@@ -60,7 +60,8 @@ pub(super) fn start_peers(
     listener: TcpListener,
 ) -> Result<(JoinHandle<()>, Tasks, TcpListener), StartError> {
     let runtime = Builder::new_current_thread().enable_all().build().map_err(StartError::Thread)?;
-    let (shutdown, tracker) = (config.shutdown.clone(), TaskTracker::new());
+    let shutdown = config.shutdown.clone();
+    let tracker = TaskTracker::new();
     let tasks = Tasks {
         runtime: runtime.handle().clone(),
         server: config.runtime.clone(),

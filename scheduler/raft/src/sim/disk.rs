@@ -115,7 +115,8 @@ impl SimDisk {
     /// Flips the bit at this offset from the start of the disk, to simulate bit rot.
     pub fn flip(&self, bit: usize) {
         let mut state = self.lock();
-        let (byte, mask) = (bit / 8, 1u8 << (bit % 8));
+        let byte = bit / 8;
+        let mask = 1u8 << (bit % 8);
         state.durable[byte] ^= mask;
         state.current[byte] ^= mask;
     }

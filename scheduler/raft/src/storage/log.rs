@@ -171,7 +171,9 @@ impl LogStore {
             .set_check_integrity_on_open(true)
             .create_with_backend(inner)
             .map_err(|error| Error::new(OPERATION, error))?;
-        let (written, peers, compaction) = (AtomicU64::new(0), Peers::default(), Compaction::default());
+        let written = AtomicU64::new(0);
+        let peers = Peers::default();
+        let compaction = Compaction::default();
         let mut store = Self { database, commit_marker, written, peers, compaction };
         let found = store.prepare()?;
         if found < acknowledged {

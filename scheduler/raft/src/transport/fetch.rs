@@ -87,7 +87,8 @@ async fn run(
 ) -> Result<Option<Manifest>, snapshots::Error> {
     let tasks = &transport.shared.tasks;
     let disk = |work: DiskOperation| {
-        let (snapshots, manifest) = (Arc::clone(snapshots), fetch.manifest.clone());
+        let snapshots = Arc::clone(snapshots);
+        let manifest = fetch.manifest.clone();
         tasks.blocking(move || match work {
             DiskOperation::Begin => snapshots.receive(&manifest),
             DiskOperation::Put(number, chunk) => snapshots.receive_chunk(&manifest, number, &chunk),
@@ -100,7 +101,8 @@ async fn run(
         let Some(put) = disk(DiskOperation::Put(number, chunk)).await else { return Ok(None) };
         next = put?;
     }
-    let (snapshots, manifest) = (Arc::clone(snapshots), fetch.manifest.clone());
+    let snapshots = Arc::clone(snapshots);
+    let manifest = fetch.manifest.clone();
     tasks.blocking(move || snapshots.finish_receiving(&manifest)).await.transpose()
 }
 

@@ -146,7 +146,9 @@ fn gather(
     first: QueuedRequest,
     receiver: &mut mpsc::Receiver<QueuedRequest>,
 ) -> (Vec<Bytes>, Vec<Responder>) {
-    let (mut requests, mut responders, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut requests = Vec::new();
+    let mut responders = Vec::new();
+    let mut bytes = 0;
     let mut next = Some(first);
     while let Some(QueuedRequest { request, responder }) = next {
         if !responder.reply.is_closed() {

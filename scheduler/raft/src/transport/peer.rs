@@ -77,7 +77,8 @@ enum LinkError {
 
 impl Link {
     pub(super) async fn run(mut self) {
-        let (mut backoff, mut last_connected) = (BACKOFF_MIN, Instant::now());
+        let mut backoff = BACKOFF_MIN;
+        let mut last_connected = Instant::now();
         loop {
             let failure = match self.handshake(&self.address).await {
                 Ok(client) => {
@@ -100,7 +101,9 @@ impl Link {
     }
 
     fn log_failure(&self, failure: &LinkError, last_connected: Instant) {
-        let (peer, address, error) = (self.peer, &self.address, failure as &dyn std::error::Error);
+        let peer = self.peer;
+        let address = &self.address;
+        let error = failure as &dyn std::error::Error;
         if let LinkError::Rejected(rejection) = failure {
             tracing::warn!(peer, %rejection, "rejecting a peer");
         }

@@ -90,7 +90,8 @@ impl Peer for Service {
         if identity.as_ref().is_none_or(|caller| shared.admission.check_epoch(caller).is_ok()) {
             shared.admission.check_receiver(to).map_err(super::Rejection::to_status)?;
             self.admit(subject, identity.clone()).await?;
-            let (identity, source) = (identity.unwrap_or_default(), source.map(|source| source.ip()));
+            let identity = identity.unwrap_or_default();
+            let source = source.map(|source| source.ip());
             self.transport.with_addresses(|book| book.record_announcement(&identity, source));
             if super::endpoint(&dialed).is_ok() {
                 shared.local.on_located(to, dialed).await;
@@ -125,7 +126,8 @@ impl Peer for Service {
         let subject = subject(&request);
         let ForwardRequest { identity, requests } = request.into_inner();
         self.admit(subject, identity).await?;
-        let (handler, tasks) = (Arc::clone(&self.forward), &self.transport.shared.tasks);
+        let handler = Arc::clone(&self.forward);
+        let tasks = &self.transport.shared.tasks;
         let results =
             tasks.run_on_server(async move { forward::handle_batch(&*handler, requests).await }).await;
         let results = results.ok_or_else(|| Status::unavailable("shutting down"))?;

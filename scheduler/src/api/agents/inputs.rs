@@ -69,7 +69,8 @@ impl InputSender {
     ) -> Result<(), Status> {
         let name = if directory { VALUES_FILE.to_owned() } else { String::new() };
         self.send(Part::File(InputFile { position, name })).await?;
-        let (mut text, mut files) = (String::new(), BTreeSet::new());
+        let mut text = String::new();
+        let mut files = BTreeSet::new();
         for segment in segments {
             let mut add = |text: &mut String, value: &str| {
                 let file = segment.outputs.file(value);
@@ -107,7 +108,8 @@ impl InputSender {
 
     /// Verifies a file while sending it. If it is corrupt, the stream fails, and the agent's retry gets a peer's copy.
     async fn send_blob(&self, digest: Digest) -> Result<(), Status> {
-        let (key, mut hasher) = ((self.tenant, digest), Hasher::default());
+        let key = (self.tenant, digest);
+        let mut hasher = Hasher::default();
         let file = self.blobs.open(key).await.map_err(cannot_open)?;
         let error = loop {
             match read(&file, PART_BYTES).await {

@@ -62,7 +62,8 @@ impl Locks for Api {
         request: Request<agent::KvReadRequest>,
     ) -> Result<Response<agent::KvReadReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let (log, attempt) = (&admitted.server.log, AttemptHandle(request.attempt));
+        let log = &admitted.server.log;
+        let attempt = AttemptHandle(request.attempt);
         if request.wait_ms > WAIT_MAX.0 {
             return Err(invalid("wait_ms", "a read can wait for at most ten minutes"));
         }

@@ -52,7 +52,9 @@ impl ReportMasker {
             return Some(message);
         }
         if self.running.is_none() {
-            let (view, vault, subject) = (self.log.latest(), Arc::clone(vault), self.subject.clone());
+            let view = self.log.latest();
+            let vault = Arc::clone(vault);
+            let subject = self.subject.clone();
             self.running = Some(spawn_blocking(move || {
                 if let Some(from_agent::Message::Reports(batch)) = &mut message.message {
                     let mut masks = Masks::new(&view.state, &vault);
@@ -155,7 +157,8 @@ impl<'a> Masks<'a> {
     }
 
     fn of_attempt(&mut self, attempt: AttemptHandle) -> Mask {
-        let (state, tables) = (self.state, self.state.tables());
+        let state = self.state;
+        let tables = self.state.tables();
         if let Some((_, recovered)) = tables.recovered().get(&attempt) {
             return self.of_job(&recovered.labels);
         }
@@ -174,7 +177,8 @@ impl<'a> Masks<'a> {
     }
 
     fn of_spec(&mut self, tenant: TenantHandle, spec: SpecHandle) -> Mask {
-        let (key, build) = ((tenant, spec), || Mask::of_spec(self.state, tenant, spec, self.vault));
+        let key = (tenant, spec);
+        let build = || Mask::of_spec(self.state, tenant, spec, self.vault);
         self.latest.take_if(|(latest, _)| *latest != key);
         self.latest.get_or_insert_with(|| (key, build())).1.clone()
     }
@@ -207,7 +211,8 @@ impl<'a> Masks<'a> {
 /// Removes the messages that contain a secret from a poller's report, and appends their IDs to its checkpoint, so that
 /// the next poll moves them to the poison queue. The poller cannot know a connection's earlier versions (ADR 98).
 fn reject_messages(report: &str, mask: &Mask) -> String {
-    let (mut accepted, mut rejected) = (Vec::new(), String::new());
+    let mut accepted = Vec::new();
+    let mut rejected = String::new();
     for line in report.lines() {
         match line.strip_prefix("message=").and_then(|message| message.split_once(' ')) {
             Some((id, data)) if mask.text(data) != data => rejected.extend([" ", id]),

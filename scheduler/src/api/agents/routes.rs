@@ -54,9 +54,11 @@ impl RouteFeed {
 }
 
 async fn publish(log: Log, sender: watch::Sender<Option<Arc<Snapshot>>>) {
-    let (mut views, mut next) = (log.views(), Some(log.latest()));
+    let mut views = log.views();
+    let mut next = Some(log.latest());
     while let Some(view) = next {
-        let (started, previous) = (Instant::now(), sender.borrow().clone());
+        let started = Instant::now();
+        let previous = sender.borrow().clone();
         // A restored cluster does not know its attempts yet, so the nodes' own routes are better.
         let derive = move || {
             let snapshot = (!view.state.is_frozen()).then(|| Snapshot::of(&view.state, previous.as_deref()));
@@ -82,7 +84,8 @@ struct Snapshot {
 
 impl Snapshot {
     fn of(state: &State, previous: Option<&Snapshot>) -> Snapshot {
-        let (mut snapshot, mut tenants) = (Snapshot::default(), BTreeSet::new());
+        let mut snapshot = Snapshot::default();
+        let mut tenants = BTreeSet::new();
         for route in state.routes() {
             tenants.insert(route.tenant);
             let mut route = render_route(state, &route);
@@ -138,7 +141,8 @@ impl Subscriber {
     fn advance(&mut self, latest: Arc<Snapshot>) -> Vec<RouteUpdate> {
         let is_first = self.sent.is_none();
         let sent = self.sent.replace(Arc::clone(&latest)).unwrap_or_default();
-        let (mut updates, mut before) = (Vec::new(), sent.routes_for(&self.node));
+        let mut updates = Vec::new();
+        let mut before = sent.routes_for(&self.node);
         for (key, route) in latest.routes_for(&self.node) {
             if before.remove(&key).is_none_or(|old| !Arc::ptr_eq(old, route)) {
                 let routes = BTreeMap::from([(key.clone(), Route::clone(route))]);
@@ -211,7 +215,8 @@ fn render_route(state: &State, route: &discovery::Route<'_>) -> Route {
 
 /// Returns `None` if the node is revoked, or may run none of the `tenants` that have routes.
 fn render_peer(state: &State, node: &Node, tenants: &BTreeSet<TenantHandle>) -> Option<ProxyPeer> {
-    let (identity, is_bound) = (state.identity(&node.name), !node.facts.tenants.is_empty());
+    let identity = state.identity(&node.name);
+    let is_bound = !node.facts.tenants.is_empty();
     let admitted = tenants.iter().take_while(|_| is_bound).filter(|tenant| state.may_run_on(**tenant, node));
     let tenants: Vec<String> = admitted.map(|tenant| state.tenant(*tenant).name.clone()).collect();
     if identity.is_some_and(|identity| identity.revoked) || (is_bound && tenants.is_empty()) {

@@ -51,7 +51,8 @@ pub(super) fn select(state: &State, job: JobHandle, request: &BackfillRequest) -
     }
     let until = Timestamp(request.until_ms).min(state.time());
     let candidates = dates_in_range(state, job, Timestamp(request.from_ms), until)?;
-    let (mode, evicted_until) = (request.mode(), state.job(job).evicted_until);
+    let mode = request.mode();
+    let evicted_until = state.job(job).evicted_until;
     if mode != BackfillMode::All && candidates.first().is_some_and(|first| Some(*first) <= evicted_until) {
         let message = "the start time is earlier than the job's retained history (see `berth job history`); \
             choose a later start time, or use mode `all`";
@@ -95,7 +96,8 @@ fn dates_in_range(
             run can trigger it; use `berth job run JOB --as-of TIME`";
         return Err(invalid("job", message));
     }
-    let (mut schedules, mut budget) = (Vec::new(), SearchBudget::default());
+    let mut schedules = Vec::new();
+    let mut budget = SearchBudget::default();
     for source in state.scheduled_sources(job) {
         let source = state.job(source);
         if let Some(schedule) = &state.spec(source.spec).schedule {

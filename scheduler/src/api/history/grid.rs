@@ -60,7 +60,9 @@ pub(super) fn page(
         since: Timestamp(0),
         until: Timestamp::MAX,
     };
-    let (mut rows, mut runs, mut next_page_token) = (Rows::default(), Vec::new(), String::new());
+    let mut rows = Rows::default();
+    let mut runs = Vec::new();
+    let mut next_page_token = String::new();
     rows.add(state, state.job(job).spec);
     for (found, cursor) in list::runs(state, &filter, from) {
         let height = rows.names.len();
@@ -85,8 +87,10 @@ pub(super) fn page(
 fn column(state: &State, rows: &Rows<'_>, found: FoundRun) -> v1::GridColumn {
     let run = Some(v1::RunView { params: Default::default(), ..render::found_run(state, found) });
     let FoundRun::Detailed(handle) = found else { return v1::GridColumn { run, ..Default::default() } };
-    let (mut states, mut durations_ms) = (vec!['-'; rows.names.len()], vec![0; rows.names.len()]);
-    let (record, mut queue_wait_ms) = (state.run(handle), None);
+    let mut states = vec!['-'; rows.names.len()];
+    let mut durations_ms = vec![0; rows.names.len()];
+    let record = state.run(handle);
+    let mut queue_wait_ms = None;
     for (step, &row) in state.task_steps(record).zip(&rows.by_spec[&record.spec]) {
         states[row] = state_code(state, step);
         durations_ms[row] = step.times.duration().map_or(0, |duration| duration.0.max(1));

@@ -53,7 +53,8 @@ impl Sampler {
     pub async fn run(self) {
         let mut previous = Readings::new();
         loop {
-            let (started, interval) = (Instant::now(), interval(&self.log.latest().state));
+            let started = Instant::now();
+            let interval = interval(&self.log.latest().state);
             let Ok(readings) = self.sample(interval, previous).await else { return };
             previous = readings;
             sleep_until(started + Duration::from_millis(interval.0)).await;
@@ -61,7 +62,8 @@ impl Sampler {
     }
 
     async fn sample(&self, interval: Millis, previous: Readings) -> Result<Readings, JoinError> {
-        let (view, time) = (self.log.latest(), self.log.time().time);
+        let view = self.log.latest();
+        let time = self.log.time().time;
         let reports = if self.log.is_leader() { self.poll(&view.state).await } else { Vec::new() };
         let store = self.store.clone();
         spawn_blocking(move || {
@@ -93,7 +95,8 @@ impl Sampler {
 }
 
 fn interval(state: &State) -> Millis {
-    let (nodes, attempts) = (state.index().nodes().len(), state.index().live());
+    let nodes = state.index().nodes().len();
+    let attempts = state.index().live();
     let factor = nodes.div_ceil(NODES_PER_INTERVAL).max(attempts.div_ceil(ATTEMPTS_PER_INTERVAL));
     Millis(INTERVAL.0 * factor.max(1) as u64)
 }
@@ -124,7 +127,8 @@ fn accept(state: &State, reports: Vec<(NodeHandle, Vec<Measurement>)>) -> Readin
 }
 
 fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
-    let (index, mut round) = (state.index(), Round::default());
+    let index = state.index();
+    let mut round = Round::default();
     let tenants = index
         .tenants()
         .values()
@@ -143,7 +147,8 @@ fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
         add_measured(sample, [is_idle.then_some(0); 2]);
     }
     for (&handle, reading) in readings {
-        let (attempt, step) = (state.attempt(handle), state.step_of_attempt(handle));
+        let attempt = state.attempt(handle);
+        let step = state.step_of_attempt(handle);
         // Without an earlier reading, use the average since the attempt started.
         let at_start = attempt.started.map(|at| Usage { time_ms: at.0, ..Usage::default() });
         let cpu = previous.get(&handle).or(at_start.as_ref()).and_then(|before| millicores(before, reading));
@@ -151,7 +156,8 @@ fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
             let capacity = state.node(attempt.node).facts.capacity.get(resource)?;
             value.filter(|value| value / PLAUSIBLE_FACTOR <= *capacity)
         });
-        let (tenant, mut sample) = (state.tenant_of_step(step), task_allocation(state.task_spec(step)));
+        let tenant = state.tenant_of_step(step);
+        let mut sample = task_allocation(state.task_spec(step));
         add_measured(&mut sample, measured);
         round.attempts.push((handle, index.quotas.top(tenant), sample));
         let tenants = index.quotas.path(tenant).map(|(tenant, _)| Owner::Tenant(tenant));
@@ -241,7 +247,8 @@ mod tests {
     #[test]
     fn ignores_foreign_repeated_and_implausible_measurements() {
         let mut cluster = Cluster::new();
-        let (own, other) = (cluster.node("n1"), cluster.node("n2"));
+        let own = cluster.node("n1");
+        let other = cluster.node("n2");
         let run = cluster.run(test_job("j", vec![test_task("a", &[])]));
         let attempt = cluster.place(cluster.task(run, 0, 0), own).unwrap();
         let state = &cluster.state;

@@ -194,7 +194,9 @@ mod tests {
 
     #[test]
     fn a_tenant_cannot_evict_or_lock_out_another() {
-        let (mut samples, quiet, noisy) = (Samples::default(), TenantHandle(1), TenantHandle(2));
+        let mut samples = Samples::default();
+        let quiet = TenantHandle(1);
+        let noisy = TenantHandle(2);
         let rounds = [(quiet, 0..5), (noisy, 100..12_000), (quiet, 5..10), (noisy, 20_000..32_000)];
         for (minute, (tenant, attempts)) in (0..).zip(rounds) {
             samples.record(Timestamp(minute * 60_000), INTERVAL, round(tenant, attempts, 5));

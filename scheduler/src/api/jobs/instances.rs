@@ -27,8 +27,8 @@ pub(super) fn list(
         state.is_instance_outdated(*child, &request.job)
             || (!request.outdated_only && state.template_for(*child, &request.job).is_some())
     });
-    let (size, runs) =
-        (pagination::size(request.page_size).min(PAGE_SIZE_MAX), request.runs.clamp(1, RUNS_MAX));
+    let size = pagination::size(request.page_size).min(PAGE_SIZE_MAX);
+    let runs = request.runs.clamp(1, RUNS_MAX);
     pagination::paginate(
         listed,
         size,
@@ -38,7 +38,8 @@ pub(super) fn list(
 }
 
 fn view(state: &State, child: TenantHandle, name: &str, runs: usize) -> v1::JobInstanceView {
-    let (instance, error) = (state.instance_named(child, name), instance_error(state, child, name));
+    let instance = state.instance_named(child, name);
+    let error = instance_error(state, child, name);
     let label = match instance.map(|(job, _)| state.job(job)).filter(|job| job.enabled) {
         _ if error.is_some() => "blocked",
         _ if state.is_instance_outdated(child, name) => "pending",
@@ -64,7 +65,8 @@ pub(super) fn error_of(state: &State, job: JobHandle) -> String {
 
 /// Counts the unfinished runs of all instances of a template.
 pub(super) fn active_runs(state: &State, template: JobHandle) -> u64 {
-    let (index, job) = (state.index(), state.job(template));
+    let index = state.index();
+    let job = state.job(template);
     let instances =
         index.quotas.children(job.tenant).filter_map(|child| state.instance_named(child, &job.name));
     instances.map(|(instance, _)| index.active_runs_of(instance).count() as u64).sum()

@@ -31,7 +31,8 @@ pub(super) fn list(state: &State, job: JobHandle) -> Vec<v1::JobVersionView> {
 pub(super) fn find_spec(state: &State, job: JobHandle, version: u64) -> Result<JobSpec, Status> {
     state.spec_of_version(job, version).ok_or_else(|| {
         let retained: Vec<String> = state.versions_of(job).map(|(number, _)| number.to_string()).collect();
-        let (name, retained) = (&state.job(job).name, retained.join(", "));
+        let name = &state.job(job).name;
+        let retained = retained.join(", ");
         let message = format!("job `{name}` has no version {version}; its retained versions are {retained}");
         error_status(ErrorCode::UnknownJob, message)
     })

@@ -58,7 +58,8 @@ impl Events for Api {
     ) -> Result<Response<v1::ListEventsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
-        let (state, as_of_index) = (&view.state, view.applied.index);
+        let state = &view.state;
+        let as_of_index = view.applied.index;
         let job = find_job(state, admitted.scope(), &request.job)?;
         let event_queue =
             state.event_queue(job).ok_or_else(|| invalid("job", "the spec has no `events` field"))?;
@@ -76,7 +77,8 @@ impl Events for Api {
             Some(blocker) => blocker.describe().to_owned(),
             None => format!("a run starts at {}, unless more events arrive", batch.due.rfc3339()),
         });
-        let (waiting, why) = (event_queue.next - event_queue.first_waiting, why.unwrap_or_default());
+        let waiting = event_queue.next - event_queue.first_waiting;
+        let why = why.unwrap_or_default();
         Ok(Response::new(v1::ListEventsReply {
             events: events.collect(),
             waiting,

@@ -68,7 +68,8 @@ impl Search for Api {
         };
         let search_request =
             IndexRequest { query, results: SearchResults::new(size + 1, first), timeout: TIME_LIMIT };
-        let (searcher, (sender, found)) = (Arc::clone(&task_logs.searcher), oneshot::channel());
+        let searcher = Arc::clone(&task_logs.searcher);
+        let (sender, found) = oneshot::channel();
         // The search has its own task. If this handler took the index's lock, it would keep it from the others while it
         // waits for a thread behind its tenant's other requests.
         tasks.spawn_until_stop("search", OnFailure::Log, async move {
@@ -134,7 +135,8 @@ impl RenderOptions {
     ) -> (Vec<v1::Hit>, Option<LineId>) {
         let mut lines = Hits::new(catalog, query);
         let mut context = Context::new(catalog, self.context, TIME_LIMIT / 2);
-        let (mut hits, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut hits = Vec::new();
+        let mut seen = BTreeSet::new();
         for &id in tally.hits.iter().rev().take(self.size) {
             // A line is stored twice if the acknowledgment to its node was lost.
             let is_new = |line: &LogLine<'_>| {

@@ -60,7 +60,8 @@ impl StoredLog {
         attempt: AttemptHandle,
         locator: v1::LogLocator,
     ) -> StoredLog {
-        let (run, record) = (state.run(run), state.tables().attempts().get(attempt));
+        let run = state.run(run);
+        let record = state.tables().attempts().get(attempt);
         let node = record.and_then(|record| state.tables().nodes().get(record.node));
         StoredLog {
             tenant: state.tenant(state.job(run.job).tenant).name.clone(),
@@ -101,7 +102,8 @@ impl StoredLog {
             Ok(v1::LogChunk {
                 locator: Some(locator), offset, piece: Some(Piece::GapBytes(bytes)), ..
             }) => {
-                let (stored, catalog) = (self.clone(), segments.catalog());
+                let stored = self.clone();
+                let catalog = segments.catalog();
                 let request =
                     v1::ReadLogsRequest { from: Some(From::Offset(offset)), times, ..Default::default() };
                 let until = offset.saturating_add(bytes);
@@ -187,7 +189,8 @@ impl StreamCursor {
 
     /// Returns the next data and gap chunks, or an empty vector at the end.
     fn step(&mut self) -> Vec<v1::LogChunk> {
-        let (mut chunks, mut bytes) = (Vec::new(), 0);
+        let mut chunks = Vec::new();
+        let mut bytes = 0;
         let until = self.until;
         for mut piece in self.stream.after(self.next).take_while(|piece| piece.offset < until) {
             piece.text.truncate(usize::try_from(until - piece.offset).unwrap_or(usize::MAX));

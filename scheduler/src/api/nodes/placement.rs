@@ -18,7 +18,8 @@ use crate::autoscaler::Provider;
 impl Placement for Api {
     async fn why(&self, request: Request<v1::WhyRequest>) -> Result<Response<v1::WhyReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
-        let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.caller_scope().clone());
+        let view = admitted.read(request.stale_ok).await?;
+        let scope = admitted.caller_scope().clone();
         let FoundRun::Detailed(run) = find_run_by_prefix(&view.state, &request.run, admitted.scope())? else {
             return Ok(Response::new(v1::WhyReply::default()));
         };
@@ -33,7 +34,8 @@ impl Placement for Api {
         })?;
         let spec = job_spec::from_client(request.spec.ok_or_else(|| invalid("spec", "missing"))?);
         let spec = spec.map_err(|error| malformed(error.in_field("spec")))?;
-        let (view, scope) = (admitted.read(request.stale_ok).await?, admitted.caller_scope().clone());
+        let view = admitted.read(request.stale_ok).await?;
+        let scope = admitted.caller_scope().clone();
         let now = admitted.server.log.time().time;
         let providers = Provider::valid_names(admitted.server.providers.as_deref());
         let facts = facts::resolve(&view.state, admitted.server.vault.as_deref(), &spec)?;

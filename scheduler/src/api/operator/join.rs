@@ -60,7 +60,8 @@ impl Join for Api {
                     (None, Some(_)) => (true, None),
                     (None, None) => (may_enable_tls(admitted.server, state, &request.node), terms.binding),
                 };
-                let (expires, authority) = (timestamp(issuer.expiry()), issuer.keyring.fingerprint().0);
+                let expires = timestamp(issuer.expiry());
+                let authority = issuer.keyring.fingerprint().0;
                 let join = NodeJoin { expires, authority, may_replace, binding, token: admitted.token() };
                 Some(add_node(&admitted, &issuer, request.node, join).await?)
             }
@@ -102,7 +103,8 @@ impl Join for Api {
         if !is_address(&request.address) {
             return Err(invalid("address", "must be a host:port that the other members can reach"));
         }
-        let (server, issuer) = (admitted.server, Issuer::new(&admitted, &request.public_key)?);
+        let server = admitted.server;
+        let issuer = Issuer::new(&admitted, &request.public_key)?;
         let id = match request.member_id {
             0 => {
                 let address = request.address.clone();

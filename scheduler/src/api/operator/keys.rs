@@ -55,7 +55,8 @@ impl Keys for Api {
         request: Request<v1::RotateAuthorityRequest>,
     ) -> Result<Response<v1::RotateAuthorityReply>, Status> {
         let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let (log, replica) = (&admitted.server.log, admitted.server.keyring_replica()?);
+        let log = &admitted.server.log;
+        let replica = admitted.server.keyring_replica()?;
         admitted.audit(audit_event("", "rotate ca", "", [])).await?;
         let rotated = replica.rotate(log, Keyring::stage_authority, Keyring::activate_authority).await;
         let ca_fingerprint = rotated.map_err(rotation_failed)?.fingerprint().to_string();
@@ -67,7 +68,8 @@ impl Keys for Api {
         request: Request<v1::RetireAuthoritiesRequest>,
     ) -> Result<Response<v1::RetireAuthoritiesReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let (log, replica) = (&admitted.server.log, admitted.server.keyring_replica()?);
+        let log = &admitted.server.log;
+        let replica = admitted.server.keyring_replica()?;
         let others = replica.pull(log).await.map_err(rotation_failed)?;
         let keyring = replica.keys.keyring();
         // A server that has missed the activation still depends on the previous CA.
@@ -90,7 +92,8 @@ impl Keys for Api {
         request: Request<v1::RotateSecretsKeyRequest>,
     ) -> Result<Response<v1::RotateSecretsKeyReply>, Status> {
         let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let (log, replica) = (&admitted.server.log, admitted.server.keyring_replica()?);
+        let log = &admitted.server.log;
+        let replica = admitted.server.keyring_replica()?;
         admitted.audit(audit_event("", "rotate secrets key", "", [])).await?;
         let rotated = replica.rotate(log, Keyring::stage_secrets_key, Keyring::activate_secrets_key).await;
         let secrets_key_number = rotated.map_err(rotation_failed)?.secrets_key_number();
@@ -155,7 +158,8 @@ fn reencrypt_page(
     vault: &Vault,
     first: (TenantHandle, String),
 ) -> (Vec<ReencryptedValue>, String) {
-    let (mut values, mut bytes) = (Vec::new(), 0);
+    let mut values = Vec::new();
+    let mut bytes = 0;
     for ((handle, name), secret) in state.tables().secrets().range(first..) {
         if bytes >= PAGE_BYTES {
             return (values, format!("{handle}/{name}"));

@@ -103,7 +103,8 @@ impl Notifications for Api {
 /// Returns the visible notifications that were not delivered, oldest first. Omits those that would arrive out of
 /// order, because a later one of the same job and channel was delivered.
 fn undelivered(view: &View, scope: &Scope) -> Vec<NotificationHandle> {
-    let (mut handles, mut overtaken) = (Vec::new(), BTreeSet::new());
+    let mut handles = Vec::new();
+    let mut overtaken = BTreeSet::new();
     let newest_first = view.state.tables().notifications().iter().rev();
     for (handle, notification) in
         newest_first.filter(|(_, notification)| scope.includes(&notification.tenant))

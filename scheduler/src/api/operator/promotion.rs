@@ -79,7 +79,8 @@ pub(super) async fn start(admitted: &Authorized<'_>, request: v1::PromoteRequest
 /// members of its own site that do not respond.
 async fn check(admitted: &Authorized<'_>) -> Result<Vec<MemberId>, Status> {
     let Subsystems { log, keys, .. } = admitted.server;
-    let (own, membership) = (log.node().identity().member, log.node().status().borrow().membership.clone());
+    let own = log.node().identity().member;
+    let membership = log.node().status().borrow().membership.clone();
     if !membership.may_take_over(own) {
         return Err(refuse(&format!(
             "server {own} is not a standby, or is still joining; run the command on a standby's host, or use \

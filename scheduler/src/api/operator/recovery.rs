@@ -76,7 +76,8 @@ impl Recovery for Api {
         request: Request<v1::PlanResumeRequest>,
     ) -> Result<Response<v1::PlanResumeReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let (view, now) = (admitted.read(false).await?, admitted.server.log.time().time);
+        let view = admitted.read(false).await?;
+        let now = admitted.server.log.time().time;
         let wait = promotion::remaining_wait(admitted.server, &view.state);
         let reply =
             spawn_blocking(move || resume_plan(&view.state, now, request.catch_up, wait).unwrap_or_default())

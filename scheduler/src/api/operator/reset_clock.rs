@@ -20,7 +20,8 @@ pub(super) async fn reset(admitted: &Authorized<'_>) -> Result<v1::ResetClockRep
     // Wait for a leader first, so that the time in the command is fresh.
     admitted.read(false).await?;
     check_clocks_agree(log).await?;
-    let (from, to) = (log.clocks().cluster_time(&log.latest().state), clock::now().wall);
+    let from = log.clocks().cluster_time(&log.latest().state);
+    let to = clock::now().wall;
     // No idempotency key is needed, because a second reset changes nothing.
     let (index, _) = admitted.write(None, Command::ResetClock(to)).await?;
     Ok(v1::ResetClockReply { index, from_ms: from.0, to_ms: to.0, held_jobs: held_jobs(&log.latest().state) })
@@ -28,7 +29,8 @@ pub(super) async fn reset(admitted: &Authorized<'_>) -> Result<v1::ResetClockRep
 
 /// Checks that a majority of the active members' wall clocks show the same time as this server's.
 async fn check_clocks_agree(log: &Log) -> Result<(), Status> {
-    let (own, members) = (log.node().identity().member, log.active_members());
+    let own = log.node().identity().member;
+    let members = log.active_members();
     let agrees = async |member| {
         let theirs = if member == own {
             Some(clock::now().wall)

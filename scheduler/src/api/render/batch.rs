@@ -143,7 +143,8 @@ fn with_jobs(
     let pending = rebuilds.iter().filter(|(_, rebuild)| !rebuild.is_finished());
     let pending: BTreeSet<Window> = pending.map(|(window, _)| *window).collect();
     for tally in Tally::of(state, rebuilds.iter().copied()) {
-        let (dataset, total) = (state.dataset(tally.dataset), to_u32(tally.windows.len()));
+        let dataset = state.dataset(tally.dataset);
+        let total = to_u32(tally.windows.len());
         if !can_see_dataset(scope, state, tally.dataset) {
             view.hidden += total;
             continue;

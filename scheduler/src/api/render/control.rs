@@ -78,7 +78,8 @@ pub(super) fn approval(state: &State, task: TaskHandle) -> Option<v1::ApprovalVi
 
 pub(super) fn child_run(state: &State, task: TaskHandle) -> Option<v1::ChildRunView> {
     let attempt = state.control_attempt(task)?;
-    let (id, (spec, index)) = (attempt.child()?, spec_and_index(state, task));
+    let id = attempt.child()?;
+    let (spec, index) = spec_and_index(state, task);
     let summary = || state.tables().summaries().get(&id).map(|summary| super::summary(state, id, summary));
     let (job, status) = match state.run_with_id(id).map(|run| super::run(state, run)).or_else(summary) {
         Some(child) => (child.job, child.status),

@@ -28,7 +28,8 @@ pub(in crate::api) fn why(
     run: RunHandle,
     mut steps: Vec<StepHandle>,
 ) -> v1::WhyReply {
-    let (id, tenant) = (state.run(run).id, state.job(state.run(run).job).tenant);
+    let id = state.run(run).id;
+    let tenant = state.job(state.run(run).job).tenant;
     let is_related = |(attempt, preemption): &(&AttemptHandle, &Preemption)| {
         preemption.for_run == id
             || steps.binary_search(&state.task(state.attempt(**attempt).task).step).is_ok()
@@ -93,7 +94,8 @@ fn waiting(
     handle: StepHandle,
     ahead: &[TenantHandle],
 ) -> Option<v1::WaitingStep> {
-    let (step, reason) = (state.step(handle), explain::step_wait_reason(state, handle)?);
+    let step = state.step(handle);
+    let reason = explain::step_wait_reason(state, handle)?;
     let task = state.task_spec(step).name.clone();
     let short = v1::WaitingStep {
         task,
@@ -134,7 +136,8 @@ fn waiting(
 /// Describes the fair shares that determine which of two tenants goes first. Returns one line for each tenant
 /// and for each of their ancestors.
 fn shares(state: &State, scope: &Scope, tenants: [TenantHandle; 2]) -> Vec<String> {
-    let (total, mut listed) = (state.capacity(), BTreeSet::new());
+    let total = state.capacity();
+    let mut listed = BTreeSet::new();
     let largest = |amounts: &Resources| {
         let parts = amounts.iter().filter(|(_, amount)| *amount > 0).filter_map(|(resource, amount)| {
             Some(((u128::from(amount) * 1000).checked_div(u128::from(total.get(resource)))?, resource))
@@ -148,7 +151,8 @@ fn shares(state: &State, scope: &Scope, tenants: [TenantHandle; 2]) -> Vec<Strin
     };
     let paths = tenants.into_iter().flat_map(|tenant| state.index().quotas.path(tenant));
     let lines = paths.filter(|(tenant, _)| listed.insert(*tenant)).filter_map(|(tenant, account)| {
-        let (name, balance) = (visible_name(state, scope, tenant)?, &account.tree);
+        let name = visible_name(state, scope, tenant)?;
+        let balance = &account.tree;
         let weight = berth_spec::milli(state.tenant(tenant).weight_milli());
         let mut line = format!("{name}: weight {weight}, allocated {}", largest(&balance.used));
         if !balance.guarantee.is_empty() {
@@ -201,8 +205,10 @@ fn preemption(
     attempt: AttemptHandle,
     record: &Preemption,
 ) -> v1::PreemptionView {
-    let (step, attempt) = (state.step_of_attempt(attempt), state.attempt(attempt));
-    let (node, cause) = (node_name(state, attempt.node), record.cause.description().to_owned());
+    let step = state.step_of_attempt(attempt);
+    let attempt = state.attempt(attempt);
+    let node = node_name(state, attempt.node);
+    let cause = record.cause.description().to_owned();
     let mut view = v1::PreemptionView { node, cause, at_ms: record.at.0, ..Default::default() };
     if let Some(tenant) = visible_name(state, scope, state.tenant_of_step(step)) {
         (view.tenant, view.run) = (tenant, state.run(step.run).id.to_string());

@@ -104,7 +104,8 @@ pub(in crate::api) fn outcomes(state: &State, job: JobHandle, limit: usize) -> V
                 OutcomeKind::Run(id) => (id.to_string(), "", state_of(state, id)),
                 OutcomeKind::Skipped(reason) => (String::new(), reason.as_str(), String::new()),
             };
-            let (logical_date_ms, skipped) = (logical_date.0, skipped.to_owned());
+            let logical_date_ms = logical_date.0;
+            let skipped = skipped.to_owned();
             v1::OutcomeView { logical_date_ms, run, skipped, count: outcome.count, state: run_state }
         })
         .collect()

@@ -22,7 +22,8 @@ pub(in crate::api) fn can_see_dataset(scope: &Scope, state: &State, dataset: Dat
 }
 
 pub(in crate::api) fn dataset(state: &State, handle: DatasetHandle) -> v1::DatasetView {
-    let (dataset, revision) = (state.dataset(handle), state.current_revision(handle));
+    let dataset = state.dataset(handle);
+    let revision = state.current_revision(handle);
     let materialized = ranges(state.materializations_in(handle).map(|(window, _)| window.number));
     let stale = ranges(state.stale_in(handle, ALL_WINDOWS).map(|window| window.number));
     let count = |ranges: &[Range<u32>]| ranges.iter().map(|range| range.end - range.start).sum();
@@ -101,7 +102,8 @@ pub(in crate::api) fn graph(state: &State, scope: &Scope, graph: &Graph) -> v1::
 }
 
 fn window(state: &State, vertex: Vertex) -> v1::WindowView {
-    let (window, materialized) = (vertex.window, vertex.record(state));
+    let window = vertex.window;
+    let materialized = vertex.record(state);
     let dataset = state.dataset(window.dataset);
     let status = match materialized {
         _ if vertex.is_replaced(state) => "replaced",
@@ -136,7 +138,8 @@ fn status_reason(state: &State, vertex: Vertex) -> Option<String> {
 }
 
 fn add_uris(state: &State, vertex: Vertex, view: &mut v1::WindowView) {
-    let (window, revision) = (vertex.window, vertex.revision(state));
+    let window = vertex.window;
+    let revision = vertex.revision(state);
     let external =
         state.revision(window.dataset, revision).reads.iter().filter(|read| read.producers.is_empty());
     view.external_inputs = external.flat_map(|read| state.uris_read(window, read)).take(URIS_MAX).collect();

@@ -55,7 +55,8 @@ impl<'a> ServiceSnapshot<'a> {
 
     /// Renders the service without its instances and warnings.
     pub(in crate::api) fn summary(&self, awaited_version: Option<u64>) -> v1::ServiceView {
-        let (job, rollout) = (self.state.job(self.job), &self.record.rollout);
+        let job = self.state.job(self.job);
+        let rollout = &self.record.rollout;
         let leader = self.spec.leader();
         let ports =
             self.task.service.iter().flat_map(|service| &service.ports).map(|port| v1::ServicePortView {
@@ -174,7 +175,8 @@ impl<'a> ServiceSnapshot<'a> {
 
     /// Returns the values of `outcome` and `failure`. An update that fails is pending until it has been reverted.
     fn outcome(&self, awaited_version: Option<u64>) -> (&'static str, Option<v1::ServiceFailureView>) {
-        let (job, rollout) = (self.state.job(self.job), &self.record.rollout);
+        let job = self.state.job(self.job);
+        let rollout = &self.record.rollout;
         // An instance on a lost node may not finish for a long time.
         let is_connected = |node| self.state.node(node).state == NodeState::Ready;
         let is_draining = self
@@ -278,7 +280,8 @@ impl<'a> ServiceSnapshot<'a> {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let (state, job) = (self.state, self.state.job(self.job));
+        let state = self.state;
+        let job = self.state.job(self.job);
         let restart = format!("`berth service restart {}/{}`", state.tenant(job.tenant).name, job.name);
         let mut warnings = Vec::from_iter(admission::services::borrowing(
             state,
@@ -367,7 +370,8 @@ fn instance(state: &State, handle: RunHandle) -> v1::ServiceInstanceView {
 }
 
 fn unfinished_instance(state: &State, status: &InstanceStatus) -> v1::ServiceInstanceView {
-    let (view, run) = (instance(state, status.run), state.run(status.run));
+    let view = instance(state, status.run);
+    let run = state.run(status.run);
     let message = match status.phase {
         Phase::Waiting => {
             let wait = run.step_handles().next().and_then(|step| explain::step_wait_reason(state, step));

@@ -149,7 +149,8 @@ impl Watch {
             return true;
         };
         let with_tasks = self.selection.with_tasks;
-        let (mut taken, mut last) = (0, seen);
+        let mut taken = 0;
+        let mut last = seen;
         for recorded in events.take(EVENT_BATCH_MAX) {
             (taken, last) = (taken + 1, recorded.id);
             if let Some((run, event)) = render::run_event(&view.state, recorded, with_tasks)
@@ -165,7 +166,8 @@ impl Watch {
 
     /// Starts the initial snapshot, with the selected run or all active runs.
     fn start_snapshot(&mut self, view: &Arc<View>) {
-        let (state, as_of) = (&view.state, view.last_event());
+        let state = &view.state;
+        let as_of = view.last_event();
         self.seen = Some(as_of);
         let Some(run) = self.selection.run else {
             let rest = RunHandle(0)..RunHandle(state.tables().header.next.run);
@@ -243,7 +245,8 @@ mod tests {
 
         fn start(&mut self, key: u128) {
             let spec = test_job("j", vec![test_task("a", &[])]);
-            let (tenant, job) = (spec.tenant.clone(), spec.name.clone());
+            let tenant = spec.tenant.clone();
+            let job = spec.name.clone();
             let start = Some(RequestId(key));
             self.apply(Command::Submit(Submit {
                 tenant,

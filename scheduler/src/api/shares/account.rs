@@ -223,7 +223,8 @@ impl Account {
 
     /// Returns a charge for decoded requests, which holds their slots until it is dropped.
     pub(super) fn decoding_charge(&self) -> Charge {
-        let (account, permits) = (self.clone(), RefCell::new(Vec::new()));
+        let account = self.clone();
+        let permits = RefCell::new(Vec::new());
         Box::new(move |bytes| {
             permits.borrow_mut().push(account.take(Slot::DecodedKib, bytes >> 10)?);
             Ok(())
@@ -260,7 +261,8 @@ pub(super) mod tests {
     pub(in crate::api::shares) fn accounts() -> [Account; 5] {
         let child = |name| TenantInTree { parent: "evil".into(), ..TenantInTree::new(name) };
         let tenants = vec![TenantInTree::new("evil"), child("a"), child("b"), TenantInTree::new("good")];
-        let (mut state, accounts) = (State::new(), Accounts::new());
+        let mut state = State::new();
+        let accounts = Accounts::new();
         simulate(&mut state, Command::ApplyTenants { tenants, force: false }, Timestamp(1));
         ["evil", "a", "b", "good", ""].map(|name| {
             let caller = match name {
@@ -288,7 +290,8 @@ pub(super) mod tests {
 
     #[test]
     fn each_node_has_its_own_slots() {
-        let (state, accounts) = (State::new(), Accounts::new());
+        let state = State::new();
+        let accounts = Accounts::new();
         let open = |node: &str| {
             let caller = Caller::new(node.into(), Scope::Everything, Role::Node);
             accounts.of(&state, &caller).take(Slot::NodeStream, 1).ok()

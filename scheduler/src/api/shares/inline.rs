@@ -42,7 +42,8 @@ impl Exchange {
 
 fn metered(body: Body, meter: Arc<Mutex<Meter>>, slot: Arc<Permit>) -> Body {
     let count = move |frame: Result<Frame<Bytes>, Status>| -> Result<Frame<Bytes>, Status> {
-        let (_held, frame) = (&slot, frame?);
+        let _held = &slot;
+        let frame = frame?;
         if let Some(data) = frame.data_ref() {
             meter.lock().unwrap_or_else(PoisonError::into_inner).count(data)?;
         }

@@ -31,7 +31,8 @@ impl Account {
     /// `work` can wait a long time between polls, so it must not hold anything across an `await` that other tenants
     /// wait for.
     pub(super) async fn run(&self, tasks: &Tasks, work: impl Future<Output = ()> + Send + 'static) {
-        let (mut work, wakeup) = (Box::pin(work), Arc::new(Wakeup::default()));
+        let mut work = Box::pin(work);
+        let wakeup = Arc::new(Wakeup::default());
         loop {
             let own_thread = self.wait_for(Slot::Thread).await;
             let mut shared_thread = None;
@@ -39,10 +40,12 @@ impl Account {
                 self.wait_for_cpu_budget().await;
                 shared_thread = Arc::clone(threads).acquire_owned().await.ok();
             }
-            let (account, waker) = (self.clone(), Waker::from(Arc::clone(&wakeup)));
+            let account = self.clone();
+            let waker = Waker::from(Arc::clone(&wakeup));
             let poll = move || {
                 // The slots move here, so that a client cannot free them early by cancelling its request.
-                let (_slots, started) = ((own_thread, shared_thread), Instant::now());
+                let _slots = (own_thread, shared_thread);
+                let started = Instant::now();
                 let is_pending = work.as_mut().poll(&mut Context::from_waker(&waker)).is_pending();
                 let mut paid_until = account.paid_until();
                 *paid_until = started.max(*paid_until) + started.elapsed();
@@ -75,11 +78,14 @@ mod tests {
     /// The test has a single runtime thread, so it would hang if a request blocked that one.
     #[tokio::test]
     async fn requests_that_never_yield_delay_only_their_own_tenant() {
-        let ([evil, a, b, good, operator], tasks) = (accounts(), Tasks::new());
-        let (gate, started) = (Arc::new(RwLock::new(())), Arc::new(AtomicUsize::new(0)));
+        let [evil, a, b, good, operator] = accounts();
+        let tasks = Tasks::new();
+        let gate = Arc::new(RwLock::new(()));
+        let started = Arc::new(AtomicUsize::new(0));
         let closed = gate.write().unwrap();
         let hostile = [&evil, &a, &b].into_iter().cycle().take(99).map(|account| {
-            let (gate, started) = (Arc::clone(&gate), Arc::clone(&started));
+            let gate = Arc::clone(&gate);
+            let started = Arc::clone(&started);
             account.run(&tasks, async move {
                 started.fetch_add(1, Ordering::Relaxed);
                 drop(gate.read());

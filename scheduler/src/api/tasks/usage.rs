@@ -115,7 +115,8 @@ fn running(
 
 fn task(state: &State, attempt: &Attempt, node: NodeHandle) -> Option<v1::TaskUsage> {
     let step = state.step(state.step_of(attempt.task)?);
-    let (run, spec) = (state.run(step.run), state.task_spec(step));
+    let run = state.run(step.run);
+    let spec = state.task_spec(step);
     let job = state.job(run.job);
     Some(v1::TaskUsage {
         run: run.id.to_string(),

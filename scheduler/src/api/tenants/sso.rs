@@ -30,13 +30,15 @@ impl Sso for Api {
         &self,
         request: Request<v1::FinishSsoRequest>,
     ) -> Result<Response<v1::FinishSsoReply>, Status> {
-        let (from, sso) = (private_source(&request)?, self.auth.sso()?);
+        let from = private_source(&request)?;
+        let sso = self.auth.sso()?;
         let v1::FinishSsoRequest { redirect_uri, code, verifier, tenant, hash } = request.into_inner();
         let hash = parse_hash(&hash).map_err(malformed)?;
         let sign_in =
             sso.finish(&from, Proof { redirect_uri, code, verifier }, &tenant).await.map_err(to_status)?;
         let admitted = self.auth.admit_sign_in(&sign_in, from)?;
-        let (SignIn { subject, tenant, role, tenants }, lifetime) = (sign_in, sso.token_lifetime());
+        let SignIn { subject, tenant, role, tenants } = sign_in;
+        let lifetime = sso.token_lifetime();
         let spec = TokenSpec {
             tenant,
             name: token_name(hash),

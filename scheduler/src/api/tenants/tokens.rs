@@ -110,7 +110,8 @@ impl Tokens for Api {
     ) -> Result<Response<v1::WhoAmIReply>, Status> {
         let (admitted, _) = self.auth.admit(request, |_| Resource::Visible)?;
         let tenant = admitted.scope().top().unwrap_or_default().to_owned();
-        let (subject, role) = (admitted.subject().to_owned(), admitted.role().to_proto());
+        let subject = admitted.subject().to_owned();
+        let role = admitted.role().to_proto();
         let servers = admitted.server.addresses().await;
         Ok(Response::new(v1::WhoAmIReply { subject, role, tenant, servers }))
     }

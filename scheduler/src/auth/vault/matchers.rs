@@ -30,7 +30,9 @@ impl Matchers {
         values: impl Iterator<Item = String>,
         bytes_max: usize,
     ) -> Option<Arc<OnceLock<SecretMatcher>>> {
-        let (mut kept, mut bytes, mut hash) = (Vec::new(), 0, Context::new(&SHA256));
+        let mut kept = Vec::new();
+        let mut bytes = 0;
+        let mut hash = Context::new(&SHA256);
         for value in values {
             let length = value.len();
             hash.update(&length.to_le_bytes());
@@ -85,7 +87,8 @@ mod tests {
         let matchers = Matchers::default();
         let get =
             |tenant, value: &str| matchers.get(TenantHandle(tenant), std::iter::once(value.to_owned()), 10);
-        let (first, second) = (get(1, "geheim").unwrap(), get(1, "geheim").unwrap());
+        let first = get(1, "geheim").unwrap();
+        let second = get(1, "geheim").unwrap();
         assert!(Arc::ptr_eq(&first, &second));
         assert_eq!(first.get().unwrap().find(b"a geheim").pop(), Some(2..8));
         assert!(get(1, "secret").is_none());

@@ -22,7 +22,8 @@ pub(super) struct SecretMatcher {
 
 impl SecretMatcher {
     pub(super) fn new(values: impl Iterator<Item = String>) -> SecretMatcher {
-        let (mut lines, mut bytes) = (BTreeSet::new(), 0);
+        let mut lines = BTreeSet::new();
+        let mut bytes = 0;
         for value in values {
             bytes += value.len();
             if bytes > VALUES_BYTES_MAX {

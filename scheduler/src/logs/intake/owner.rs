@@ -31,11 +31,14 @@ impl<'a> Owner<'a> {
         // Look up the attempt by name, because finished array tasks cannot be found by attempt handle.
         let (run, rest) = part.name.split_once('.')?;
         let [number, index, task] = rest.rsplitn(3, '.').collect::<Vec<_>>()[..] else { return None };
-        let (ids, index, number): (IdPrefix, u32, u32) =
-            (run.parse().ok()?, index.parse().ok()?, number.parse().ok()?);
+        let ids: IdPrefix = run.parse().ok()?;
+        let index: u32 = index.parse().ok()?;
+        let number: u32 = number.parse().ok()?;
         state.index().run_ids().range(ids.range()).take(RUNS_MAX).find_map(|(id, &handle)| {
-            let (run, tables) = (state.run(handle), state.tables());
-            let (job, (position, spec)) = (state.job(run.job), state.spec(run.spec).task(task)?);
+            let run = state.run(handle);
+            let tables = state.tables();
+            let job = state.job(run.job);
+            let (position, spec) = state.spec(run.spec).task(task)?;
             let step = tables.steps().get(run.step(position)).filter(|step| index < step.size)?;
             let (attempt, number, placed_on) = state.attempt_numbered(step, index, Some(number))?;
             let is_own = attempt.0 == part.attempt && tables.nodes().get(placed_on)?.name == node;

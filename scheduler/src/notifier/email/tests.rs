@@ -78,7 +78,8 @@ async fn send(smtp: &str, to: &str, extensions: &str) -> (Result<(), Error>, Str
         }
         received
     };
-    let (run, at) = (RunId(1), Timestamp(1_000));
+    let run = RunId(1);
+    let at = Timestamp(1_000);
     let reason = EndReason::StartFailed("no such file:\nété".into());
     let notification = Notification {
         channel: "ops-mail".into(),

@@ -44,7 +44,8 @@ pub(crate) fn violations(
 /// Warns about inputs that are treated as external data, but were probably meant to refer to another job's
 /// output.
 fn unlinked(state: &State, spec: &JobSpec) -> Option<Vec<FieldViolation>> {
-    let (tenant, dataset) = (state.tenant_named(&spec.tenant)?, dataset_of(state, spec)?);
+    let tenant = state.tenant_named(&spec.tenant)?;
+    let dataset = dataset_of(state, spec)?;
     let inputs = spec.data.as_ref()?.inputs.iter().zip(&state.current_revision(dataset).reads);
     let external = inputs.enumerate().filter(|(_, (_, read))| read.producers.is_empty());
     let found = external.filter_map(|(index, (input, read))| {
@@ -124,10 +125,12 @@ fn events_with_windows(spec: &JobSpec) -> Option<FieldViolation> {
 /// twice.
 fn schedule_mismatch(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
     const SAMPLES: usize = 40;
-    let (mut budget, when) = (SearchBudget::default(), &spec.schedule.as_ref()?.when);
+    let mut budget = SearchBudget::default();
+    let when = &spec.schedule.as_ref()?.when;
     let plan =
         budget.compile(when, state.schedule_owner(state.tenant_named(&spec.tenant)?, &spec.name, when))?;
-    let (grid, first) = (state.grid(dataset_of(state, spec)?), budget.next_after(&plan, state.time()));
+    let grid = state.grid(dataset_of(state, spec)?);
+    let first = budget.next_after(&plan, state.time());
     let times = std::iter::successors(first, |at| budget.next_after(&plan, *at)).take(SAMPLES);
     let numbers: Vec<u32> = times.map(|at| grid.before(at)).collect();
     let pair = numbers.windows(2).find(|pair| pair[1] != pair[0] + 1)?;
@@ -136,7 +139,8 @@ fn schedule_mismatch(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
     } else {
         (pair[0] + 1, "never materializes")
     };
-    let (name, size) = (grid.name(&(number..number + 1)), grid.size.as_str());
+    let name = grid.name(&(number..number + 1));
+    let size = grid.size.as_str();
     let help = format!(
         "each run materializes the last complete {size}; schedule the job once per {size}, or \
          change `window`"

@@ -115,7 +115,8 @@ mod tests {
             ("8443-8443:acme", None, Some("ports")),
             ("8443-8443:*", Some(Isolation::Cgroups), Some("recycle.memory")),
         ] {
-            let (mut cluster, mut node) = (Cluster::new(), test_node("n"));
+            let mut cluster = Cluster::new();
+            let mut node = test_node("n");
             node.facts.attributes.insert("allows.publish_ports".to_owned(), ports.to_owned());
             let status =
                 ExecutorStatus { ready: true, detail: String::new(), missing: missing.into_iter().collect() };

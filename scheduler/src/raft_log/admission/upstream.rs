@@ -24,7 +24,8 @@ pub(super) fn warnings(
     if after.join != JoinPolicy::SameRun || after.on != UpstreamResult::Succeeded || after.jobs.len() < 2 {
         return None;
     }
-    let (mut plans, mut budget) = (Vec::new(), SearchBudget::default());
+    let mut plans = Vec::new();
+    let mut budget = SearchBudget::default();
     for name in &after.jobs {
         let upstream = state.spec(state.job(state.job_named(tenant, name)?).spec);
         let when = &upstream.schedule.as_ref()?.when;

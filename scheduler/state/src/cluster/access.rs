@@ -179,7 +179,8 @@ pub(crate) fn set_secret(
     }
     let secrets = cx.state.tables.secrets();
     let existing = secrets.get(&(tenant, name.clone()));
-    let (added, charged) = (u64::from(existing.is_none()), existing.map_or(0, Secret::memory));
+    let added = u64::from(existing.is_none());
+    let charged = existing.map_or(0, Secret::memory);
     store::check_share(cx.state, tenant, SharedResource::Secrets, added)?;
     let version = existing.map_or(0, |secret| secret.version) + 1;
     let before =

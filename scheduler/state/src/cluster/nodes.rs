@@ -72,7 +72,8 @@ pub(crate) fn register_node(cx: &mut Change<'_>, mut registration: Registration)
 }
 
 fn renew_node(cx: &mut Change<'_>, handle: NodeHandle, registration: Registration, capacity: Resources) {
-    let (epoch, now) = (NodeEpoch(cx.entry.index), cx.now);
+    let epoch = NodeEpoch(cx.entry.index);
+    let now = cx.now;
     let unhealthy = registration.facts.unhealthy.clone();
     let recovery = initial_recovery_state(cx);
     let previous = cx.state.node(handle).capacity.clone();
@@ -261,7 +262,8 @@ fn allow_journals(cx: &mut Change<'_>, name: &str) -> bool {
 /// agent can register again.
 fn deny_node(cx: &mut Change<'_>, handle: NodeHandle) {
     let node = cx.state.node(handle);
-    let (journal, removed) = (node.journal, RemovedNode { name: node.name.clone(), at: cx.now });
+    let journal = node.journal;
+    let removed = RemovedNode { name: node.name.clone(), at: cx.now };
     tables::removed::insert(cx.state, journal, removed);
     let table = cx.state.tables.removed();
     if table.len() > cx.state.limits.removed {

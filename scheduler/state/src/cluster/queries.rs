@@ -18,7 +18,8 @@ impl Index {
 
     /// Returns the lost nodes that had this name before another host took it over.
     pub fn replaced_under<'a>(&'a self, name: &str) -> impl Iterator<Item = NodeHandle> + use<'a> {
-        let (first, last) = ((name.to_owned(), NodeHandle(0)), (name.to_owned(), NodeHandle(u32::MAX)));
+        let first = (name.to_owned(), NodeHandle(0));
+        let last = (name.to_owned(), NodeHandle(u32::MAX));
         self.replaced().range(first..=last).map(|(_, node)| *node)
     }
 }
@@ -63,7 +64,8 @@ impl State {
 
     /// Returns the tokens that were created with `root`, directly or through other tokens.
     pub fn token_descendants(&self, root: TokenHash) -> Vec<TokenHash> {
-        let (mut descendants, mut parents) = (Vec::new(), vec![root]);
+        let mut descendants = Vec::new();
+        let mut parents = vec![root];
         while let Some(parent) = parents.pop() {
             let mut found = self.index.tokens_created_by(parent);
             // A token has one parent, so any cycle that the search can reach passes through the root.

@@ -80,7 +80,8 @@ impl<'a> Quota<'a> {
     pub fn excess(self, claim: Claim<'_>, tasks: u32) -> Option<Excess<'a>> {
         let mut has_limits = !self.quotas.unlent().is_empty();
         for (owner, account) in self.quotas.path(self.tenant).filter(|(_, account)| account.has_limits) {
-            let (tenant, used) = (self.state.tenant(owner), account.tree.running);
+            let tenant = self.state.tenant(owner);
+            let used = account.tree.running;
             let max = tenant.policy.running_max.map_or(u64::MAX, u64::from);
             if used + u64::from(tasks) > max {
                 return Some(Excess {

@@ -87,7 +87,8 @@ fn find_or_add_tenant(cx: &mut Change<'_>, name: &str) -> Result<TenantHandle, R
     if let Some(handle) = cx.state.tenant_named(name) {
         return Ok(handle);
     }
-    let (tables, index) = (&mut cx.state.tables, &cx.state.index);
+    let tables = &mut cx.state.tables;
+    let index = &cx.state.index;
     let handle = match index.holder(name) {
         Some(deleted) => deleted,
         None if tables.tenants().len() as u64 >= TENANTS_MAX => {

@@ -50,10 +50,13 @@ pub(super) fn resolve_revision(
     job: &str,
     spec: &JobSpec,
 ) -> (DatasetRevision, Option<Uri>) {
-    let (owner, mut edges, mut omitted) = (&state.tenant(tenant).name, 0, None);
+    let owner = &state.tenant(tenant).name;
+    let mut edges = 0;
+    let mut omitted = None;
     let inputs = spec.data.iter().flat_map(|data| data.inputs.iter().map(|input| (data.size, input)));
     let reads = inputs.map(|(size, input)| {
-        let (address, back) = (address(state, tenant, job, spec, &input.uri), u64::from(input.lookback));
+        let address = address(state, tenant, job, spec, &input.uri);
+        let back = u64::from(input.lookback);
         let from = source_tenant(state, tenant, input).into_iter();
         let producers =
             from.flat_map(|from| producers_in(state, from, tenant, &address)).filter(|producer| {

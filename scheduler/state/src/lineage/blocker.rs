@@ -39,13 +39,14 @@ impl Blocker {
                 return "the job was stopped or deleted; run `berth job resume`, or apply a deleted job again".to_owned();
             }
         };
-        let (job, window) =
-            (state.dataset_name(input.dataset), state.grid(input.dataset).name(&input.numbers()));
+        let job = state.dataset_name(input.dataset);
+        let window = state.grid(input.dataset).name(&input.numbers());
         let hint = match (rebuilds_of(state, input).next(), state.blocker_of_new_run(input)) {
             (Some((id, _)), _) => format!("repair {id} will rebuild it"),
             (None, Some(_)) => format!("run `berth lineage {job} --window {window}` to see what blocks it"),
             (None, None) => {
-                let (mut numbers, target) = (input.numbers(), run.and_then(|run| run.target.as_deref()));
+                let mut numbers = input.numbers();
+                let target = run.and_then(|run| run.target.as_deref());
                 let inputs =
                     target.into_iter().flat_map(|target| inputs_of(state, target.window, target.revision));
                 for (next, read) in inputs {

@@ -25,7 +25,8 @@ impl State {
     }
 
     pub fn uris_written(&self, window: Window, revision: u16) -> impl Iterator<Item = String> {
-        let (grid, writes) = (self.grid(window.dataset), &self.revision(window.dataset, revision).writes);
+        let grid = self.grid(window.dataset);
+        let writes = &self.revision(window.dataset, revision).writes;
         writes.iter().flat_map(move |write| grid.expand(&write.uri, grid.range(window.number)))
     }
 }
@@ -80,7 +81,8 @@ pub(super) fn readers_of<'a>(
     window: Window,
     revisions: &[RevisionId],
 ) -> impl Iterator<Item = (DatasetHandle, Range<u32>, &'a DatasetInput)> {
-    let (range, mut seen) = (state.grid(window.dataset).range(window.number), BTreeSet::new());
+    let range = state.grid(window.dataset).range(window.number);
+    let mut seen = BTreeSet::new();
     let reads = revisions.iter().flat_map(move |&RevisionId { dataset, number }| {
         let reads = state.revision(dataset, number).reads.iter();
         reads.filter(move |read| read.producers.contains(&window.dataset)).map(move |read| (dataset, read))

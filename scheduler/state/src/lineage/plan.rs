@@ -100,7 +100,8 @@ fn downstream_closure(
     scope: TenantScope,
 ) -> Result<BTreeMap<Window, Option<Window>>, Rejection> {
     let mut windows: BTreeMap<_, _> = selected.iter().map(|window| (*window, None)).collect();
-    let (mut left, mut edges) = (selected.to_vec(), 0);
+    let mut left = selected.to_vec();
+    let mut edges = 0;
     let mut readers: BTreeMap<DatasetHandle, Vec<RevisionId>> = BTreeMap::new();
     while let Some(input) = left.pop() {
         let in_scope = readers.entry(input.dataset).or_insert_with(|| {

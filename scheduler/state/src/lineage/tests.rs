@@ -170,7 +170,8 @@ fn run_is_stale_if_input_changes_while_running() {
 #[test]
 fn lineage_records_run_and_data_version_read() {
     let mut lake = one_day();
-    let (raw, clean) = (lake.window(BAD_HOUR), lake.window(AFFECTED[1]));
+    let raw = lake.window(BAD_HOUR);
+    let clean = lake.window(AFFECTED[1]);
     let first = materializations(&lake.cluster.state, raw)[0];
     lake.start(BAD_HOUR);
     lake.run_all();

@@ -174,7 +174,8 @@ fn delivery_backs_off_and_is_abandoned_after_one_day() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
     cluster.run_to(notifying(Some("ops")), node, EndReason::OomKilled);
-    let (notification, created) = (NotificationHandle(0), cluster.now);
+    let notification = NotificationHandle(0);
+    let created = cluster.now;
     assert_eq!(cluster.state.index().notifications_due(cluster.now).collect::<Vec<_>>(), [notification]);
     let mut waits = Vec::new();
     let abandoned = loop {

@@ -18,7 +18,8 @@ pub fn adoption(state: &State, format_date: DateFormatter) -> Option<Command> {
     let restore = state.restore().filter(Restore::is_adopting)?;
     let replayed = restore.replayed.filter(|replayed| replayed.rounds < ROUNDS_MAX);
     let pending = replayed.into_iter().flat_map(|replayed| conditions::pending_in(state, replayed.run));
-    let (mut results, mut spent) = (Vec::new(), 0);
+    let mut results = Vec::new();
+    let mut spent = 0;
     for (result, cost) in conditions::evaluate_each(state, pending.take(RESULTS_MAX), format_date) {
         results.push(result);
         spent += cost;

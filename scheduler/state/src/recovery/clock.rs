@@ -15,7 +15,8 @@ use crate::{runs, store};
 
 /// Advances cluster time to the timestamp of a log entry, unless it is already later.
 pub(crate) fn advance_clock(cx: &mut Change<'_>, stamp: Timestamp) {
-    let (before, clock) = (cx.state.time(), cx.state.tables.header.clock);
+    let before = cx.state.time();
+    let clock = cx.state.tables.header.clock;
     let now = before.max(stamp - clock.rewound);
     if store::is_gap_until(cx.state, now) {
         let from = store::gap_holding(cx.state, before).map_or(before, |earlier| earlier.from);

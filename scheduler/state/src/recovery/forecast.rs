@@ -121,7 +121,8 @@ pub fn plan_resume(
 
 impl Forecast {
     fn count_skipped(&mut self, after: &State, calendar: &mut dyn Calendar, fire: &Fire) {
-        let (job, mut previous) = (after.job(fire.job), fire.expected);
+        let job = after.job(fire.job);
+        let mut previous = fire.expected;
         let when = after.spec(job.spec).schedule.as_ref().map(|schedule| &schedule.when);
         for last in fire.decisions.iter().map(|decision| decision.logical_date) {
             if let Some(outcome) = after.tables.outcomes().get(&(fire.job, last))
@@ -156,7 +157,8 @@ impl Forecast {
             .filter(|job| after.restore().is_some_and(|restore| job.updated <= restore.as_of));
         let changed =
             old.zip(recovered.origin.as_ref()).is_some_and(|(job, origin)| origin.version > job.version);
-        let (adopted, live) = (after.tables.attempts().get(recovered.attempt).is_some(), recovered.is_live());
+        let adopted = after.tables.attempts().get(recovered.attempt).is_some();
+        let live = recovered.is_live();
         self.running += u64::from(adopted && live);
         self.ended += u64::from(adopted && !live);
         if adopted && recovered.is_cancelled() {
@@ -197,13 +199,15 @@ fn pending_run(before: &State, after: &State, run: &Run) -> Option<PendingRun> {
         RunState::Ended { .. } => false,
     };
     let job = after.job(run.job);
-    let (tenant, job) = (after.tenant(job.tenant).name.clone(), job.name.clone());
+    let tenant = after.tenant(job.tenant).name.clone();
+    let job = job.name.clone();
     starts.then_some(PendingRun { tenant, job, run: run.id, logical_date: run.logical_date, tasks })
 }
 
 /// Applies a command to a copy of the state.
 pub fn simulate(state: &mut State, command: Command, time: Timestamp) -> Applied {
-    let (header, entry) = (state.tables.header, EntryId::default());
+    let header = state.tables.header;
+    let entry = EntryId::default();
     let envelope = Envelope {
         feature_level: header.feature_level,
         cluster_epoch: header.cluster_epoch,

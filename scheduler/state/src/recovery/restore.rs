@@ -47,7 +47,8 @@ pub(crate) fn resume(cx: &mut Change<'_>, force: bool, catch_up: bool) -> Result
             unreported.join(", ")
         )));
     }
-    let (phase, resumed) = (RestorePhase::Adopting, Some(cx.now));
+    let phase = RestorePhase::Adopting;
+    let resumed = Some(cx.now);
     cx.state.tables.header.restore = cx.state.restore().map(|restore| {
         let promotion = restore.promotion.map(|promotion| Promotion { catch_up, ..promotion });
         Restore { phase, resumed, promotion, ..restore }
@@ -239,7 +240,8 @@ fn store_recovered_attempt(
     node: NodeHandle,
     recovered: RecoveredAttempt,
 ) {
-    let (handle, labels) = (recovered.attempt, &recovered.labels);
+    let handle = recovered.attempt;
+    let labels = &recovered.labels;
     let is_relevant = match cx.state.tables.attempts().get(handle) {
         Some(attempt) => attempt.node == node && attempt.is_live(),
         None => restore.lost().contains(&handle),
@@ -272,7 +274,8 @@ fn store_recovered_attempt(
 /// Returns whether an attempt could have been placed on the node that reports it. Otherwise, a node could
 /// get the secrets of any tenant by claiming to be running one of its tasks.
 fn may_have_run(cx: &Change<'_>, node: NodeHandle, recovered: &RecoveredAttempt) -> bool {
-    let (state, labels) = (&*cx.state, &recovered.labels);
+    let state = &*cx.state;
+    let labels = &recovered.labels;
     let Some(node) = state.tables.nodes().get(node) else { return false };
     let of_run = state.run_with_id(labels.run).map(|run| state.job(state.run(run).job).tenant);
     let tenant = of_run.or_else(|| state.tenant_named(&labels.tenant));

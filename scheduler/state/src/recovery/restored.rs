@@ -27,7 +27,8 @@ impl State {
     /// IDs allocated after the backup.
     #[must_use]
     pub fn restored(mut self, epoch: u64) -> State {
-        let (users, unfinished) = (self.user_ids().count, self.restore().filter(Restore::is_frozen));
+        let users = self.user_ids().count;
+        let unfinished = self.restore().filter(Restore::is_frozen);
         tables::recovered::clear(&mut self);
         tables::latest_recovered::clear(&mut self);
         let header = &mut self.tables.header;

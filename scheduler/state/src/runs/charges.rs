@@ -33,7 +33,8 @@ pub(super) fn check_queue_limit(
             Count::Each(values) => values.len() as u64,
             Count::Param(name) => sizes.get(name).map_or(0, |size| u64::from(*size)),
         });
-        let (queued, more) = (cx.state.queued_in_subtree(owner), first.sum::<u64>());
+        let queued = cx.state.queued_in_subtree(owner);
+        let more = first.sum::<u64>();
         if queued + more > limit {
             let what = format!("tenant `{name}` has {queued} queued tasks, and the run would add {more}");
             return Err(Rejection::Full { what, limit });
@@ -189,7 +190,8 @@ impl Index {
     /// Charges a run and its spec, to the tenant's memory or, if the run has finished, to its finished runs.
     pub(in crate::runs) fn charge_run(&mut self, tables: &Tables, handle: RunHandle) {
         let run = run(tables, handle);
-        let (tenant, details) = (job(tables, run.job).tenant, Details::of(tables, run));
+        let tenant = job(tables, run.job).tenant;
+        let details = Details::of(tables, run);
         if let Some(end) = RunEnd::of(run) {
             self.ledger.finished.insert(
                 &self.quotas,

@@ -143,13 +143,15 @@ impl State {
             ControlSubject::Approval { .. } => {
                 let task = self.task(handle);
                 let step = self.step(task.step);
-                let (run, spec) = (self.run(step.run).id, self.task_spec(step));
+                let run = self.run(step.run).id;
+                let spec = self.task_spec(step);
                 let index = if spec.count == Count::Single {
                     String::new()
                 } else {
                     format!(" --index {}", task.index)
                 };
-                let (role, name) = (spec.approval()?.role, &spec.name);
+                let role = spec.approval()?.role;
+                let name = &spec.name;
                 Some(WaitReason::Approval {
                     what: format!(
                         "a user with the {role} role must approve or reject it: `berth run approve {run} {name}{index}`"

@@ -70,7 +70,8 @@ fn step_counters_match_tasks(state: &State) -> Check {
         let [blocked, ready, live, backoff, succeeded, skipped, failed] =
             counts.get(&handle).copied().unwrap_or_default();
         let done = compacted_tasks(state, step);
-        let (succeeded, unopened) = (succeeded + done, step.size - step.opened);
+        let succeeded = succeeded + done;
+        let unopened = step.size - step.opened;
         let waits = if step.is_ended() { 0 } else { ready + unopened };
         let abandoned = if step.is_ended() { unopened } else { 0 };
         let open = step.state != StepState::Open || step.ready() + step.blocked == waits + blocked;

@@ -209,7 +209,8 @@ pub(crate) fn disable_job(cx: &mut Change<'_>, job: JobHandle) {
         cx.emit(StateEvent::JobStopped(job));
     }
     hooks::stop_backfills(cx, job);
-    let (by, until) = (cx.actor.clone(), RunHandle(cx.state.tables.header.next.run));
+    let by = cx.actor.clone();
+    let until = RunHandle(cx.state.tables.header.next.run);
     stop_runs(cx, job, Stopping { by, from: RunHandle(0), until });
 }
 

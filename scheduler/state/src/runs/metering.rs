@@ -39,12 +39,14 @@ pub fn sums(state: &State, days: u64, now: Timestamp) -> (BTreeMap<TenantHandle,
 
 /// Records usage for the whole seconds between the state's current time and `now`.
 pub(crate) fn meter_until(state: &mut State, now: Timestamp) {
-    let (from, until) = (state.time().0 / 1000, now.0 / 1000);
+    let from = state.time().0 / 1000;
+    let until = now.0 / 1000;
     if until <= from {
         return;
     }
     let oldest = (until / DAY_S + 1).saturating_sub(USAGE_RETENTION_DAYS);
-    let (owed, quotas) = (owed(state), state.index.quotas.clone());
+    let owed = owed(state);
+    let quotas = state.index.quotas.clone();
     for day in (from / DAY_S).max(oldest)..=(until - 1) / DAY_S {
         let seconds = from.max(day * DAY_S)..until.min((day + 1) * DAY_S);
         for (tenant, account) in quotas.accounts() {
@@ -69,7 +71,8 @@ pub(crate) fn delete_days(state: &mut State, range: impl RangeBounds<(u64, Tenan
 }
 
 pub(super) fn count_preemption(state: &mut State, victim: TenantHandle) {
-    let (today, quotas) = (day_of(state.time()), state.index.quotas.clone());
+    let today = day_of(state.time());
+    let quotas = state.index.quotas.clone();
     for (tenant, _) in quotas.path(victim) {
         update_day(state, (today, tenant), |record| record.preempted += 1);
     }

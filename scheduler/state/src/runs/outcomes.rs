@@ -201,7 +201,8 @@ pub(crate) fn date_sources(state: &State, job: JobHandle) -> Vec<JobHandle> {
 
 /// Visits a job and its upstream jobs depth first, without going beyond those that have a schedule.
 fn ancestors(state: &State, job: JobHandle) -> impl Iterator<Item = JobHandle> {
-    let (mut visited, mut stack) = (BTreeSet::new(), vec![job]);
+    let mut visited = BTreeSet::new();
+    let mut stack = vec![job];
     let ancestors = std::iter::from_fn(move || {
         let handle = std::iter::from_fn(|| stack.pop()).find(|job| visited.insert(*job))?;
         let job = state.job(handle);

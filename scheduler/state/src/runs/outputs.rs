@@ -154,7 +154,8 @@ impl<'a> StepOutput<'a> {
                 .flat_map(Outputs::keys)
                 .find(|key| *key != Outputs::LEFT_BEHIND_KEY)
         {
-            let (task, key) = (self.name().to_owned(), self.key.to_owned());
+            let task = self.name().to_owned();
+            let key = self.key.to_owned();
             return Err(Error::OtherKeys { task, key, other: other.clone() });
         }
         Ok(())
@@ -216,7 +217,8 @@ impl<'a> StepOutput<'a> {
 
     /// Finds the value that has this index among the values of all tasks.
     pub(crate) fn position(self, index: u32) -> Result<Position, Error> {
-        let (index, mut length) = (index as usize, 0);
+        let index = index as usize;
+        let mut length = 0;
         for (task, segment) in self.lists() {
             if index < length + segment.count() {
                 return Ok(Position { task, value: index - length });
@@ -254,7 +256,8 @@ impl<'a> StepOutput<'a> {
             self.state.tables().outputs().get(&self.step.task(index)).filter(|_| index < self.step.size);
         let values = outputs.and_then(|outputs| Segment::of(outputs, self.key));
         values.ok_or_else(|| {
-            let (task, key) = (self.task_name(index), self.key.to_owned());
+            let task = self.task_name(index);
+            let key = self.key.to_owned();
             if let Some(StepResult::Failed | StepResult::NotRun | StepResult::Rejected) =
                 self.state.item_result(self.step, index)
             {

@@ -62,7 +62,8 @@ impl State {
     }
 
     fn named_spec(&self, job: &Job, spec: SpecHandle) -> JobSpec {
-        let (tenant, name) = (self.tenant(job.tenant).name.clone(), job.name.clone());
+        let tenant = self.tenant(job.tenant).name.clone();
+        let name = job.name.clone();
         JobSpec { tenant, name, ..JobSpec::clone(self.spec(spec)) }
     }
 

@@ -161,7 +161,8 @@ fn last_task(cx: &mut Change<'_>, handle: StepHandle) -> Option<u32> {
 }
 
 fn store_summary(cx: &mut Change<'_>, id: RunId, summary: RunSummary) {
-    let (job, ended) = (summary.job, summary.ended);
+    let job = summary.job;
+    let ended = summary.ended;
     tables::summaries::insert(cx.state, id, summary);
     cx.arm(ended + SUMMARY_RETENTION, Timer::ExpireRun(id));
     let surplus = cx.state.index.summaries_of(job).count().saturating_sub(cx.state.limits.summaries_per_job);
@@ -200,7 +201,8 @@ pub(super) fn schedule_array_compaction(cx: &mut Change<'_>, run: RunHandle) {
 /// entry's budget. Does nothing if the run has been retried.
 pub(crate) fn compact_step(cx: &mut Change<'_>, handle: StepHandle, from: u32) {
     let Some(step) = cx.state.tables.steps().get(handle) else { return };
-    let (run, opened) = (step.run, step.opened);
+    let run = step.run;
+    let opened = step.opened;
     let record = cx.state.run(run);
     let is_due = RunEnd::of(record).is_some_and(|end| end.at + DETAILS_RETENTION_MIN <= cx.now);
     if !is_due || record.compacting {
@@ -239,7 +241,8 @@ fn may_repeat_item(cx: &mut Change<'_>, handle: StepHandle, index: u32) -> bool 
 pub(super) fn recount_details(cx: &mut Change<'_>, handle: RunHandle) {
     let run = cx.state.run(handle);
     let Some(end) = RunEnd::of(run).filter(|_| !run.compacting) else { return };
-    let (tenant, bytes) = (cx.state.job(run.job).tenant, Details::of(&cx.state.tables, run).bytes);
+    let tenant = cx.state.job(run.job).tenant;
+    let bytes = Details::of(&cx.state.tables, run).bytes;
     let index = &mut cx.state.index;
     index.ledger.finished.insert(&index.quotas, Some(tenant), (end.failed, end.at, handle), bytes);
     spend_on_steps(cx, handle);

@@ -140,7 +140,8 @@ fn restart_run(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, automatic: b
     cx.state.index.refund_run(&cx.state.tables, handle);
     retain_spec(cx.state, plan.spec);
     release_spec(cx.state, cx.state.run(handle).spec);
-    let (at, by) = (cx.now, cx.actor.clone());
+    let at = cx.now;
+    let by = cx.actor.clone();
     tables::runs::update(cx.state, handle, |run| {
         if !is_live {
             run.state.transition_to(RunState::Waiting(RunWait::Queued));
@@ -293,7 +294,8 @@ fn remove_earlier_outputs(cx: &mut Change<'_>, run: RunHandle, handle: StepHandl
 fn remove_outputs(cx: &mut Change<'_>, run: RunHandle, task: TaskHandle) {
     let Some(outputs) = tables::outputs::remove(cx.state, &task) else { return };
     let record = cx.state.run(run);
-    let (tenant, has_ended) = (cx.state.job(record.job).tenant, RunEnd::of(record).is_some());
+    let tenant = cx.state.job(record.job).tenant;
+    let has_ended = RunEnd::of(record).is_some();
     tables::runs::update(cx.state, run, |run| {
         run.output_bytes = run.output_bytes.saturating_sub(outputs.bytes());
         run.output_memory = run.output_memory.saturating_sub(outputs.memory());
@@ -319,7 +321,8 @@ fn earlier_output(cx: &Change<'_>, handle: StepHandle) -> Option<TaskHandle> {
 pub(super) fn ready_failed_tasks(cx: &mut Change<'_>, handle: StepHandle) -> bool {
     let step = cx.state.step(handle).clone();
     let Some(retries) = step.retries.filter(|retries| retries.remaining > 0) else { return true };
-    let (mut left, mut index) = (retries.remaining, retries.from);
+    let mut left = retries.remaining;
+    let mut index = retries.from;
     while left > 0 {
         let task = TaskHandle(step.first_task.0 + u64::from(index));
         // Failed tasks always have a full record, because only successful tasks are compacted.
@@ -352,7 +355,8 @@ fn repeat_item_downstream(cx: &mut Change<'_>, origin: StepHandle, index: u32) {
         if step.state != StepState::Open || index >= step.opened {
             continue;
         }
-        let (run, task) = (step.run, step.task(index));
+        let run = step.run;
+        let task = step.task(index);
         let state = cx.state.tables.tasks().get(task).map(|task| &task.state);
         if !matches!(state, Some(TaskState::Ended(reason)) if !reason.is_failure()) {
             continue;

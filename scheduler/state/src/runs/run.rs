@@ -310,7 +310,9 @@ fn end_run(cx: &mut Change<'_>, handle: RunHandle) {
     // The outcome, the timeouts, the window and the history each scan the steps.
     cx.spend_on_reads(4 * usize::from(cx.state.run(handle).steps));
     let run = cx.state.run(handle);
-    let (job, id, logical_date) = (run.job, run.id, run.logical_date);
+    let job = run.job;
+    let id = run.id;
+    let logical_date = run.logical_date;
     let reason = outcome_of(cx.state, run, run.step_handles(), cx.now);
     let at = cx.now;
     recharge_run(cx, handle, |cx| {

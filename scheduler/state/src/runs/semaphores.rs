@@ -174,8 +174,8 @@ impl State {
         match holder {
             Holder::Run(run) => (self.run(run), None),
             Holder::Attempt(attempt) => {
-                let (step, index) =
-                    (self.step_of_attempt(attempt), self.task(self.attempt(attempt).task).index);
+                let step = self.step_of_attempt(attempt);
+                let index = self.task(self.attempt(attempt).task).index;
                 let spec = self.task_spec(step);
                 let task = if spec.count == Count::Single {
                     spec.name.clone()
@@ -201,7 +201,9 @@ impl State {
         self.queue_of(tenant).take_while(|other| **other < key).take(EXAMINED_STEPS_MAX).find_map(|other| {
             let other = self.step(other.step);
             let Shortage { name, needed } = shortages(other).find(|short| own.contains_key(short.name) && short.needed <= self.total_permits(tenant, short.name))?;
-            let (task, run, holders) = (&self.task_spec(other).name, self.run(other.run).id, list_holders(self, tenant, name));
+            let task = &self.task_spec(other).name;
+            let run = self.run(other.run).id;
+            let holders = list_holders(self, tenant, name);
             let what = format!("the free permits of `{name}` are kept for task {task} of run {run}, which needs {needed}; the others are held by {holders}");
             Some(WaitReason::Semaphore { what })
         })

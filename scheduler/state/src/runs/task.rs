@@ -222,7 +222,8 @@ fn attempt_started(cx: &mut Change<'_>, handle: AttemptHandle, at: Timestamp) {
 
 /// Records the result of a live attempt, and decides whether its task is retried.
 pub(super) fn attempt_ended(cx: &mut Change<'_>, handle: AttemptHandle, result: AttemptResult<'_>) {
-    let (node, source) = (cx.state.attempt(handle).node, result.source);
+    let node = cx.state.attempt(handle).node;
+    let source = result.source;
     let never_started = matches!(result.reason, EndReason::StartFailed(_)) && result.started.is_none();
     let is_service = cx.state.is_service_attempt(handle);
     let (task, reason) = close_attempt(cx, handle, result);
@@ -267,7 +268,8 @@ fn close_attempt(
     tables::published::remove(cx.state, &handle);
     tables::killed::remove(cx.state, &handle);
     hooks::close_service_attempt(cx, handle);
-    let (started, at) = (result.started, result.at);
+    let started = result.started;
+    let at = result.at;
     let reason = effective_reason(cx, &attempt, result);
     let tenant = tenant_of(&cx.state.tables, attempt.task);
     cx.state.index.release(&cx.state.tables, handle, &attempt, tenant);
@@ -428,7 +430,8 @@ pub(super) fn store_outputs(cx: &mut Change<'_>, handle: TaskHandle, outputs: Ou
             "the run's outputs exceed {RUN_OUTPUT_BYTES_MAX} bytes in total; pass larger values as files with `KEY<PATH`"
         ));
     }
-    let (tenant, memory) = (tenant_of(&cx.state.tables, handle), outputs.memory());
+    let tenant = tenant_of(&cx.state.tables, handle);
+    let memory = outputs.memory();
     // A full share must not undo an approval.
     let room = if cx.state.task_spec(cx.state.step(step)).approval().is_some() {
         store::check_overdraft(cx.state, tenant)
@@ -440,7 +443,8 @@ pub(super) fn store_outputs(cx: &mut Change<'_>, handle: TaskHandle, outputs: Ou
     let takes_over = cx.state.task_spec(cx.state.step(step)).child_job().is_some();
     cx.spend_on_reads(outputs.blobs().count());
     for digest in outputs.blobs() {
-        let (holder, key) = (BlobHolder::Run(run), (tenant, digest));
+        let holder = BlobHolder::Run(run);
+        let key = (tenant, digest);
         if !(cx.state.holds_blob(holder, key) || (takes_over && cluster::hold_blob(cx.state, holder, key))) {
             return Err(format!("the servers do not have blob {digest}; retry the task"));
         }

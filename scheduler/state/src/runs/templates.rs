@@ -128,7 +128,8 @@ pub(super) fn check_not_instance(
 ) -> Result<(), Rejection> {
     let job = state.job(hooks::owner_of_poller(state, job).unwrap_or(job));
     let Some(parent) = state.spec(job.spec).template_tenant() else { return Ok(()) };
-    let (name, parent) = (&job.name, &state.tenant(parent).name);
+    let name = &job.name;
+    let parent = &state.tenant(parent).name;
     Err(Rejection::Invalid(format!(
         "cannot {verb} job `{name}`: it is an instance of the template `{parent}/{name}`; {remedy}"
     )))

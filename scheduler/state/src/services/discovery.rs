@@ -99,7 +99,8 @@ fn service_route<'a>(
     blocks: &[u16],
 ) -> Option<Route<'a>> {
     let job = state.job_named(tenant, name)?;
-    let (mut count, mut attempts) = (state.service(job)?.replicas, Vec::new());
+    let mut count = state.service(job)?.replicas;
+    let mut attempts = Vec::new();
     for (index, run, _) in state.instances_of(job) {
         count = count.max(index + 1);
         let step = state.step(state.run(run).first_step);
@@ -332,7 +333,8 @@ fn check_published_ports(state: &State, tenant: TenantHandle, spec: &JobSpec) ->
 
 /// Gives a service the addresses for this many instances. It keeps them until it is deleted.
 pub(super) fn reserve_addresses(state: &mut State, job: JobHandle, replicas: u32) -> Result<(), Rejection> {
-    let (tenant, name) = (state.job(job).tenant, state.job(job).name.clone());
+    let tenant = state.job(job).tenant;
+    let name = state.job(job).name.clone();
     let blocks = extended_blocks(state, tenant, &name, replicas)?;
     tables::address_blocks::insert(state, (tenant, name), blocks);
     Ok(())

@@ -8,10 +8,12 @@ use crate::store::Change;
 /// Keeps capacity for one task of a step, if it is free now. A task that needs more waits in the queue, so
 /// kept capacity is no way around fair sharing.
 pub(crate) fn keep_capacity(cx: &mut Change<'_>, handle: StepHandle, node: NodeHandle) {
-    let (step, Some(record)) = (cx.state.step(handle), cx.state.tables.nodes().get(node)) else {
+    let step = cx.state.step(handle);
+    let Some(record) = cx.state.tables.nodes().get(node) else {
         return;
     };
-    let (mut used, mut reads) = (cx.state.index.used_on(node).clone(), 0);
+    let mut used = cx.state.index.used_on(node).clone();
+    let mut reads = 0;
     for keeper in cx.state.keepers_on(node) {
         used.add(cx.state.request_of(keeper));
         reads += 1;

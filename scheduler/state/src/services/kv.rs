@@ -197,7 +197,8 @@ fn update_key_space(state: &mut State, job: JobHandle, change: impl FnOnce(&mut 
 
 /// Stores an entry and sets its revisions.
 fn store_key(state: &mut State, job: JobHandle, key: String, entry: KvEntry) {
-    let (modified, added) = (next_revision(state), entry_bytes(&key, &entry));
+    let modified = next_revision(state);
+    let added = entry_bytes(&key, &entry);
     let key = (job, key);
     let (created, removed) = state
         .tables

@@ -7,7 +7,8 @@ use crate::State;
 
 /// Returns true if a service's current spec could run on a node if the node were empty and schedulable.
 pub(super) fn is_eligible_node(state: &State, job: JobHandle, node: NodeHandle) -> bool {
-    let (job, Some(node)) = (state.job(job), state.tables.nodes().get(node)) else { return false };
+    let job = state.job(job);
+    let Some(node) = state.tables.nodes().get(node) else { return false };
     let class = state.class(state.spec_record(job.spec).classes[0]);
     state.may_run_on(job.tenant, node)
         && node.facts.executors.contains_key(&class.executor)

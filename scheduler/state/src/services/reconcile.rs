@@ -269,7 +269,8 @@ fn report_crash_loop(cx: &mut Change<'_>, job: JobHandle, survey: &Survey) {
         Some(instance) if !service.crash_looping => {
             // The notification about the failed update has covered these crashes.
             let is_reported = service.rollout.state == RolloutState::Paused && !instance.outdated;
-            let (run, index) = (cx.state.run(instance.run).id, instance.index);
+            let run = cx.state.run(instance.run).id;
+            let index = instance.index;
             let reason = last_exit(cx.state, instance.run).filter(|_| !is_reported);
             reason.map(|reason| NotificationEvent::CrashLoop { run, index, reason: reason.clone() })
         }
@@ -324,7 +325,8 @@ pub(super) fn update_service(cx: &mut Change<'_>, job: JobHandle, change: impl F
 
 /// Records a service's leader. Call this after any change to its locks or to its spec.
 pub(crate) fn update_leader(cx: &mut Change<'_>, job: JobHandle) {
-    let (state, now) = (&*cx.state, cx.now);
+    let state = &*cx.state;
+    let now = cx.now;
     let Some(service) = state.service(job) else { return };
     let holder = leader_lock_holder(state, job);
     if holder == service.leadership.holder {
@@ -403,7 +405,9 @@ pub(crate) fn may_adopt_run(cx: &Change<'_>, job: JobHandle, cause: RunCause, is
 pub(crate) fn adopt_instance(cx: &mut Change<'_>, handle: RunHandle, node: NodeHandle, version: u64) {
     let run = cx.state.run(handle);
     let RunCause::Instance { index, serial } = run.cause else { return };
-    let (job, id, unknown_spec) = (run.job, run.id, run.version != version);
+    let job = run.job;
+    let id = run.id;
+    let unknown_spec = run.version != version;
     let spec = cx.state.spec(cx.state.job(job).spec);
     let node = is_per_node(spec).then_some(node);
     let indexes = cx.state.service(job).into_iter().flat_map(Service::all_indexes);

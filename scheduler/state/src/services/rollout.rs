@@ -36,7 +36,8 @@ fn update_policy(cx: &Change<'_>, job: JobHandle) -> UpdatePolicy {
 /// Begins to roll out a job that was just created, changed or started again, if it is a service. `before` is its
 /// previous spec.
 pub(crate) fn begin_rollout(cx: &mut Change<'_>, job: JobHandle, before: Option<&JobSpec>) {
-    let (current, now) = (current_release(cx.state, job), cx.now);
+    let current = current_release(cx.state, job);
+    let now = cx.now;
     let spec = Arc::clone(cx.state.spec(current.spec));
     let Some(policy) = &spec.service else { return };
     // This cannot fail: the spec has just passed `check_names`, or has had its addresses before.
@@ -168,7 +169,8 @@ fn failure_of(cx: &Change<'_>, job: JobHandle, instance: &InstanceStatus) -> Opt
 
 fn fail_rollout(cx: &mut Change<'_>, job: JobHandle, mut failure: RolloutFailure) {
     let Some(Service { stable, rollout, .. }) = cx.state.service(job).cloned() else { return };
-    let (version, current) = (rollout.version, cx.state.job(job).spec);
+    let version = rollout.version;
+    let current = cx.state.job(job).spec;
     let target = stable.filter(|stable| {
         update_policy(cx, job).auto_revert
             && !has_same_task(cx.state.spec(stable.spec), cx.state.spec(current))
@@ -208,7 +210,8 @@ pub(super) fn submit_again(
     note: String,
 ) -> Result<Reply, Rejection> {
     let job = cx.state.job(job);
-    let (tenant, name) = (cx.state.tenant(job.tenant).name.clone(), job.name.clone());
+    let tenant = cx.state.tenant(job.tenant).name.clone();
+    let name = job.name.clone();
     let spec = Arc::new(JobSpec {
         tenant: tenant.clone(),
         name: name.clone(),

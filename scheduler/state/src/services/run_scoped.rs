@@ -101,7 +101,9 @@ pub(crate) fn service_rival(state: &State, run: &Run, reads: &mut usize) -> Opti
             runs.extend(state.index.running_runs_of(*job).map(|other| state.run(other)));
         }
     }
-    let (mut needed, mut largest_user, mut rival) = (Footprint::default(), Footprint::default(), None);
+    let mut needed = Footprint::default();
+    let mut largest_user = Footprint::default();
+    let mut rival = None;
     for other in runs {
         let services = run_services(state, other);
         // An instance of a `kind: Service` has one step. It takes room, but there is no point in waiting for it.

@@ -186,7 +186,9 @@ impl Surveyor<'_> {
         if !is_per_node(self.spec) {
             return self.service.indexes().map(|index| (index, None)).collect();
         }
-        let (mut indexes, mut taken, mut placed) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        let mut indexes = BTreeMap::new();
+        let mut taken = BTreeSet::new();
+        let mut placed = BTreeSet::new();
         for (index, run, instance) in state.instances_of(self.job) {
             taken.insert(index);
             indexes.extend(instance.node.map(|node| (node, index)));
@@ -319,8 +321,10 @@ impl Surveyor<'_> {
 
     /// Returns an instance's status, except for [`InstanceStatus::due`].
     fn observe(&self, index: u32, handle: RunHandle, record: &ServiceInstance) -> InstanceStatus {
-        let (state, run) = (self.state, self.state.run(handle));
-        let (spec, task) = (state.spec(run.spec), task_of_instance(state, run));
+        let state = self.state;
+        let run = self.state.run(handle);
+        let spec = state.spec(run.spec);
+        let task = task_of_instance(state, run);
         let attempt = task.filter(|task| task.state == TaskState::Live).map(|task| task.latest);
         let health = attempt.and_then(|attempt| state.tables.health().get(&attempt));
         let since = health.map_or(run.started.unwrap_or(run.created), |health| health.since);
@@ -444,7 +448,8 @@ impl Surveyor<'_> {
 
     /// Returns why an instance should be replaced.
     fn due(&self, status: &InstanceStatus, record: &ServiceInstance, slot: &Slot) -> Option<ReplaceCause> {
-        let (state, run) = (self.state, self.state.run(status.run));
+        let state = self.state;
+        let run = self.state.run(status.run);
         match status.phase {
             Phase::Draining => return None,
             Phase::Lost => {

@@ -57,7 +57,9 @@ impl<'a> Change<'a> {
         &mut self,
         change: impl FnOnce(&mut Self) -> Result<T, Rejection>,
     ) -> Result<T, Rejection> {
-        let (state, events, to_open) = (self.state.clone(), self.events.len(), self.to_open.len());
+        let state = self.state.clone();
+        let events = self.events.len();
+        let to_open = self.to_open.len();
         change(self).inspect_err(|_| {
             *self.state = state;
             self.events.truncate(events);

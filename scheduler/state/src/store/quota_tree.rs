@@ -114,7 +114,8 @@ impl QuotaTree {
             for (resource, lent) in tenant.policy.lending_limit.iter().filter_map(known) {
                 account.unlendable.set(resource, account.tree.guarantee.get(resource).saturating_sub(lent));
             }
-            let (guarantee, withheld) = (account.tree.guarantee.clone(), account.withheld());
+            let guarantee = account.tree.guarantee.clone();
+            let withheld = account.withheld();
             match tenant.parent.map(|parent| quotas.account_mut(parent)) {
                 Some(parent) => {
                     parent.tree.guarantee.add(&guarantee);
@@ -264,7 +265,8 @@ impl QuotaTree {
 
     fn change(&mut self, tenant: TenantHandle, change: impl Fn(&mut Balance)) {
         // The idle capacity that the child account does not lend out, before and after the change.
-        let (mut before, mut after) = (Resources::NONE, Resources::NONE);
+        let mut before = Resources::NONE;
+        let mut after = Resources::NONE;
         let mut next = Some(tenant);
         while let Some(handle) = next {
             let account = self.account_mut(handle);

@@ -32,7 +32,8 @@ pub fn data_job(name: &str, time: &str, inputs: &[(&str, &str)]) -> JobSpec {
     };
     let output =
         Output { readers: vec!["a".into(), "b".into()], ..Output::new(uri(&format!("/{name}"), time)) };
-    let (size, inputs) = (output.uri.size().unwrap(), inputs.iter().map(input).collect());
+    let size = output.uri.size().unwrap();
+    let inputs = inputs.iter().map(input).collect();
     let data = Data { size, timezone: String::new(), inputs, outputs: vec![output], rebuilds: false };
     let notify = Some(vec![Notify::always("team".to_owned())]);
     JobSpec { tenant: tenant.into(), data: Some(data), notify, ..test_job(job, vec![test_task("t", &[])]) }

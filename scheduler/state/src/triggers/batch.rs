@@ -30,7 +30,8 @@ pub(crate) fn add_batch(
     work: BatchWork,
 ) -> Result<u64, Rejection> {
     runs::check_runnable(cx.state, job)?;
-    let (tenant, job) = (cx.state.job(job).tenant, cx.state.job(job).name.clone());
+    let tenant = cx.state.job(job).tenant;
+    let job = cx.state.job(job).name.clone();
     let limit = match work {
         BatchWork::Backfill(_) => BACKFILLS_MAX,
         BatchWork::Repair(_) => REPAIRS_MAX,
@@ -44,7 +45,9 @@ pub(crate) fn add_batch(
     }
     evict_old_batches(cx);
     cx.state.tables.header.next.batch += 1;
-    let (id, by, state) = (cx.state.tables.header.next.batch, cx.actor.clone(), BatchState::Running);
+    let id = cx.state.tables.header.next.batch;
+    let by = cx.actor.clone();
+    let state = BatchState::Running;
     let batch = Batch { tenant, job, by, created: cx.now, ended: None, state, max_parallel, work };
     tables::batches::insert(cx.state, id, batch);
     cx.enqueue_work(WorkItem::Batch(id));
@@ -139,7 +142,8 @@ fn cancel_runs_of_batch(cx: &mut Change<'_>, id: u64) {
         return;
     }
     for run in hooks::runs_of_repair(cx.state, id).collect::<Vec<_>>() {
-        let (job, only) = (cx.state.run(run).job, run..RunHandle(run.0 + 1));
+        let job = cx.state.run(run).job;
+        let only = run..RunHandle(run.0 + 1);
         runs::cancel_runs(cx, job, only, CancelCause::Repair(id), Some(&by));
     }
 }
@@ -156,7 +160,8 @@ fn job_of_backfill(cx: &Change<'_>, id: u64) -> Option<JobHandle> {
 /// Evicts finished batches above the limit: the oldest ones of the tenant that has the most.
 /// Once the budget is exhausted, the next new batch continues.
 fn evict_old_batches(cx: &mut Change<'_>) {
-    let (tables, quotas) = (&cx.state.tables, cx.state.index.quotas.clone());
+    let tables = &cx.state.tables;
+    let quotas = cx.state.index.quotas.clone();
     let finished = || tables.batches().iter().filter(|(_, batch)| batch.ended.is_some());
     let weight =
         |batch: &Batch| BATCH_WEIGHT + batch.backfill().map_or(0, |backfill| backfill.dates.len() as u64);

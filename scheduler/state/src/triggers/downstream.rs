@@ -21,7 +21,9 @@ use crate::{State, hooks, runs, store};
 /// Propagates a run's result to the downstream jobs of its job.
 pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason: &EndReason) {
     let run = cx.state.run(handle);
-    let (job, logical_date, no_downstream) = (run.job, run.logical_date, run.no_downstream);
+    let job = run.job;
+    let logical_date = run.logical_date;
+    let no_downstream = run.no_downstream;
     wake_downstream(cx, job, logical_date..=logical_date);
     if no_downstream {
         return;
@@ -70,7 +72,8 @@ pub(crate) fn trigger_task_dependents(cx: &mut Change<'_>, step: StepHandle) {
     let mut is_required = false;
     for downstream in cx.state.downstream_of(job).collect::<Vec<_>>() {
         cx.spend_on_reads(1 + runs::required_tasks(cx.state, job, downstream).len());
-        let (run, tasks) = (cx.state.run(handle), runs::required_tasks(cx.state, job, downstream));
+        let run = cx.state.run(handle);
+        let tasks = runs::required_tasks(cx.state, job, downstream);
         if tasks.iter().any(|task| runs::deciding_step(cx.state, run, task) == Some(position))
             && tasks.iter().all(|task| runs::has_task_succeeded(cx.state, run, task))
         {
@@ -129,7 +132,8 @@ pub(crate) fn revoke_unused_successes(
     handle: RunHandle,
     is_rerun: impl Fn(u16) -> bool,
 ) {
-    let (state, run) = (&*cx.state, cx.state.run(handle));
+    let state = &*cx.state;
+    let run = cx.state.run(handle);
     let is_undone = |downstream: &JobHandle| match runs::required_tasks(state, run.job, *downstream) {
         [] => matches!(run.state, RunState::Ended { reason: EndReason::Succeeded, .. }),
         tasks => {
@@ -160,7 +164,9 @@ fn request_after(
 ) -> DownstreamRequest {
     let params = runs::joined_params(cx, job, upstream, cx.state.run(upstream).logical_date).values;
     let run = cx.state.run(upstream);
-    let (root, logical_date, timezone) = (run.root_cause(), run.logical_date, run.timezone.clone());
+    let root = run.root_cause();
+    let logical_date = run.logical_date;
+    let timezone = run.timezone.clone();
     // `join: same_run` has one run per logical date and parameters. Other downstream jobs have one per upstream result, and a
     // retried run has more than one result.
     let id = if after.on != UpstreamResult::Succeeded || after.join == JoinPolicy::Latest {
@@ -184,7 +190,8 @@ fn request_after(
 
 /// Requests a run of `job` if all of its upstream jobs have succeeded for the logical date of `upstream`.
 fn join_same_date(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstream: RunHandle) {
-    let (request, tenant) = (request_after(cx, job, after, upstream), cx.state.job(job).tenant);
+    let request = request_after(cx, job, after, upstream);
+    let tenant = cx.state.job(job).tenant;
     let has_succeeded = |name: &String| {
         cx.state.job_named(tenant, name).is_some_and(|job| match after.tasks_of(name) {
             [] => runs::is_done(cx.state, job, request.logical_date),
@@ -210,7 +217,8 @@ fn join_latest(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstre
         tables::joins::insert(cx.state, job, join);
         return;
     }
-    let (logical_date, timezone) = (join.logical_date, join.timezone);
+    let logical_date = join.logical_date;
+    let timezone = join.timezone;
     let request = request_after(cx, job, after, upstream);
     request_downstream(cx, DownstreamRequest { logical_date, timezone, ..request });
 }

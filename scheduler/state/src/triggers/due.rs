@@ -40,7 +40,9 @@ const SCANNED_MAX: usize = 16 * TRANSITIONS_MAX;
 pub fn fires(state: &State, calendar: &mut dyn Calendar, now: Timestamp, max: usize) -> Vec<Fire> {
     let tenants = shortest_first(jobs_due(state, now), |job| state.owner_of_job(job));
     let evaluations = (EVALUATIONS_MAX / tenants.len().max(1)).max(TENANT_EVALUATIONS_MIN);
-    let (mut fires, mut left, mut evaluated) = (Vec::new(), max.min(TRANSITIONS_MAX), 0);
+    let mut fires = Vec::new();
+    let mut left = max.min(TRANSITIONS_MAX);
+    let mut evaluated = 0;
     for (served, jobs) in tenants.iter().enumerate() {
         if left == 0 || evaluated >= OVERDRAFTS_MAX * EVALUATIONS_MAX {
             break;
@@ -62,7 +64,8 @@ fn fires_of(
     now: Timestamp,
     max: usize,
 ) -> Vec<Fire> {
-    let (mut fires, mut left) = (Vec::new(), max);
+    let mut fires = Vec::new();
+    let mut left = max;
     for &handle in jobs {
         let job = state.job(handle);
         for schedule in &job.superseded {

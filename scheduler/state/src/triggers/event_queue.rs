@@ -60,10 +60,12 @@ impl State {
 
     /// Returns the batch of events for the job's next run, or `None` if no events are pending.
     pub fn next_batch(&self, job: JobHandle) -> Option<Batch> {
-        let (waiting, events) = (self.event_queue(job)?.waiting(), events_of(self, job)?);
+        let waiting = self.event_queue(job)?.waiting();
+        let events = events_of(self, job)?;
         let first = self.trigger_events(job, waiting.clone()).next()?;
         let last = self.trigger_events(job, waiting.clone()).next_back()?;
-        let (window_end, mut bytes) = (window_end_of(self, job, first), 0);
+        let window_end = window_end_of(self, job, first);
+        let mut bytes = 0;
         let taken = self.trigger_events(job, waiting.clone()).take(events.max as usize).take_while(|event| {
             bytes += event.data.len() + 1;
             bytes <= PARAM_BYTES_MAX && window_end_of(self, job, event) == window_end

@@ -43,7 +43,8 @@ pub(crate) fn begin_schedule(
     let schedule = schedule.filter(|_| !cx.state.is_template(job));
     runs::update_schedule(cx, job, |job| {
         job.generation += 1;
-        let (generation, left) = (job.generation, job.suspended_count.take());
+        let generation = job.generation;
+        let left = job.suspended_count.take();
         job.cursor = schedule.map(|schedule| {
             let left = left.or(schedule.count);
             Cursor { generation, last, next: Some(last).filter(|_| left != Some(0)), remaining: left }
@@ -75,7 +76,9 @@ fn apply_fire(cx: &mut Change<'_>, fire: Fire) -> bool {
     if !matches_cursor(&fire, cursor.generation, cursor.last) && !is_injected(Bug::FireWithoutCompare) {
         return false;
     }
-    let (mut last, mut next, mut left) = (cursor.last, fire.next, cursor.remaining);
+    let mut last = cursor.last;
+    let mut next = fire.next;
+    let mut left = cursor.remaining;
     let mut before = cursor.last;
     for (decision, following) in with_following_time(&fire) {
         if decision.logical_date <= last {

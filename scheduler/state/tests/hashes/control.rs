@@ -22,7 +22,8 @@ use crate::Hashes;
 
 pub(crate) fn add(hashes: &mut Hashes) {
     add_semaphores(hashes);
-    let (run, task) = (RunId(1), TaskHandle(2));
+    let run = RunId(1);
+    let task = TaskHandle(2);
     let approval = |on_timeout| {
         Control::Approval(Approval { message: Template::literal("ok?"), role: Role::Admin, on_timeout })
     };

@@ -26,7 +26,8 @@ pub(crate) fn add(hashes: &mut Hashes) {
     commands(hashes);
     windows(hashes);
     batches(hashes);
-    let (at, job) = (Timestamp(1), JobHandle(1));
+    let at = Timestamp(1);
+    let job = JobHandle(1);
     hashes.add("inbox", &EventQueue { first: 1, first_waiting: 2, next: 3, due: Some(at) });
     hashes.add(
         "trigger-event",
@@ -47,7 +48,8 @@ pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add("inputs-wait", &RunWait::Inputs);
     let from = RevisionId { dataset: WINDOW.dataset, number: 2 };
     let wake = WorkItem::Wake { window: WINDOW, starts: true, from };
-    let (run, timezone) = (RunHandle(1), Some(Arc::new("Europe/Berlin".to_owned())));
+    let run = RunHandle(1);
+    let timezone = Some(Arc::new("Europe/Berlin".to_owned()));
     let request = DownstreamRequest {
         upstream: run,
         inherits_params: true,
@@ -98,7 +100,8 @@ fn specs(hashes: &mut Hashes) {
         rebuilds: true,
     };
     hashes.add_all("data", &Size::ALL.map(data));
-    let (names, files) = (vec!["n".into()], Some(template));
+    let names = vec!["n".into()];
+    let files = Some(template);
     hashes.add(
         "events",
         &Events {
@@ -140,8 +143,13 @@ fn commands(hashes: &mut Hashes) {
 }
 
 fn windows(hashes: &mut Hashes) {
-    let (begun, ended, cost) = (Timestamp(4), Timestamp(5), Cost { duration: Millis(5), core_ms: 6 });
-    let (tenant, name, timezone, job) = (TenantHandle(1), "j".into(), "z".into(), Some(JobHandle(2)));
+    let begun = Timestamp(4);
+    let ended = Timestamp(5);
+    let cost = Cost { duration: Millis(5), core_ms: 6 };
+    let tenant = TenantHandle(1);
+    let name = "j".into();
+    let timezone = "z".into();
+    let job = Some(JobHandle(2));
     hashes.add(
         "stage",
         &Dataset {
@@ -184,7 +192,9 @@ fn windows(hashes: &mut Hashes) {
     let causes = [StaleCause::Input(WINDOW), StaleCause::Repair(1), StaleCause::Failed];
     hashes.add_all("stale", &causes.map(|cause| Stale { since: begun, cause }));
     let event = |trigger| {
-        let (outputs, what, command) = (vec!["o".into()], "w".into(), "c".into());
+        let outputs = vec!["o".into()];
+        let what = "w".into();
+        let command = "c".into();
         NotificationEvent::Data(Arc::new(DatasetEvent {
             trigger,
             from: begun,

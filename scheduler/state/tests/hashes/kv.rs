@@ -11,7 +11,9 @@ use berth_types::time::Millis;
 use crate::Hashes;
 
 pub(crate) fn add(hashes: &mut Hashes) {
-    let (attempt, id, value) = (AttemptHandle(1), SessionId(2), || Bytes(vec![3]));
+    let attempt = AttemptHandle(1);
+    let id = SessionId(2);
+    let value = || Bytes(vec![3]);
     let options = SessionOptions { name: "s".into(), ttl: Millis(4), delete_keys: true };
     hashes.add("kv-session", &Session { attempt, options: options.clone(), acquired_ms: 9 });
     let entry = KvEntry {

@@ -40,8 +40,10 @@ fn failing() -> FailureStreak {
 }
 
 fn events() -> [NotificationEvent; 6] {
-    let (run, failing) = (RUN_ID, Arc::new(failing()));
-    let (logical_date, due) = (Timestamp(1), Timestamp(2));
+    let run = RUN_ID;
+    let failing = Arc::new(failing());
+    let logical_date = Timestamp(1);
+    let due = Timestamp(2);
     [
         NotificationEvent::Failed { run, reason: EndReason::FailedExit(1), failing: Arc::clone(&failing) },
         NotificationEvent::Recovered { run, failing },

@@ -28,7 +28,8 @@ pub(crate) fn add(hashes: &mut Hashes) {
     };
     hashes.add_all("restore", &[Waiting, Adopting, Resumed, AdoptingLate].map(restore));
     hashes.add_all("node-traces", &[RecoveryState::Adopted, RecoveryState::Missing, RecoveryState::Received]);
-    let (request, confirmed) = (Some(RequestId(2)), Some(Timestamp(4)));
+    let request = Some(RequestId(2));
+    let confirmed = Some(Timestamp(4));
     hashes.add("skipped-entry", &SkippedEntry { fingerprint: 1, request, hold: Millis(3), confirmed });
     hashes.add("confirm-skip", &Command::ConfirmSkip { index: 1 });
     let params = [("day".to_owned(), "monday".to_owned())].into();

@@ -11,7 +11,10 @@ use berth_types::time::Timestamp;
 use crate::Hashes;
 
 pub(crate) fn add(hashes: &mut Hashes) {
-    let (job, node, attempt, at) = (JobHandle(1), NodeHandle(2), AttemptHandle(3), Timestamp(4));
+    let job = JobHandle(1);
+    let node = NodeHandle(2);
+    let attempt = AttemptHandle(3);
+    let at = Timestamp(4);
     let failure = Some(RolloutFailure { run: RunId(5), reason: "exited".into() });
     let service = Service {
         replicas: 3,

@@ -7,7 +7,8 @@ use berth_types::model::{TemplateLink, Timer, WorkItem};
 use crate::Hashes;
 
 pub(crate) fn add(hashes: &mut Hashes) {
-    let (tenant, name) = (TenantHandle(1), || "j".to_owned().into());
+    let tenant = TenantHandle(1);
+    let name = || "j".to_owned().into();
     let children = ForEachTenant {
         params: [("a".into(), [("p".into(), "v".into())].into())].into(),
         except: ["b".into()].into(),

@@ -309,8 +309,8 @@ fn all_methods() -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_method_enforces_its_role() {
     let cluster = cluster_with_test_auth().await;
-    let (actions, empty_request_results) =
-        (BTreeMap::from_iter(METHODS.iter().copied()), empty_request_results());
+    let actions = BTreeMap::from_iter(METHODS.iter().copied());
+    let empty_request_results = empty_request_results();
     for method in all_methods() {
         let method = method.as_str();
         for (role, allowed) in [
@@ -386,7 +386,8 @@ async fn caller_cannot_see_other_tenants() {
     assert_eq!(failure(runs.list(list).await), denied());
 
     for (run, tenant, result) in [(&others, "", no_such_run()), (&others, "other", denied())] {
-        let (run, tenant) = (run.clone(), tenant.to_owned());
+        let run = run.clone();
+        let tenant = tenant.to_owned();
         let get = v1::GetRunRequest { run: run.clone(), tenant: tenant.clone(), ..Default::default() };
         assert_eq!(failure(runs.get(get).await), result);
         let tasks = v1::ListTasksRequest { run: run.clone(), tenant: tenant.clone(), ..Default::default() };
@@ -440,8 +441,8 @@ async fn tokens_secrets_and_audit_events_are_tenant_isolated() {
         !audit_events.is_empty() && audit_events.iter().all(|audit_event| audit_event.tenant == "acme"),
         "{audit_events:?}"
     );
-    let (mut tokens, mut secrets) =
-        (TokensClient::new(cluster.channel_as(admin)), SecretsClient::new(cluster.channel_as(admin)));
+    let mut tokens = TokensClient::new(cluster.channel_as(admin));
+    let mut secrets = SecretsClient::new(cluster.channel_as(admin));
     for tenant in ["other", "nowhere"] {
         let name = || tenant.to_owned();
         let list = v1::ListAuditEventsRequest { tenant: name(), ..Default::default() };
@@ -489,7 +490,8 @@ async fn assert_tenant_isolation(cluster: &Cluster) {
     let mut jobs = JobsClient::new(cluster.channel_as(ANN));
     let listed = jobs.list(v1::ListJobsRequest::default()).await.unwrap().into_inner().jobs;
     assert_eq!(listed.iter().map(|job| job.tenant.as_str()).collect::<Vec<_>>(), ["acme"]);
-    let (mut tenants, all) = (TenantsClient::new(cluster.channel_as(ANN)), v1::ListTenantsRequest::default());
+    let mut tenants = TenantsClient::new(cluster.channel_as(ANN));
+    let all = v1::ListTenantsRequest::default();
     let listed = tenants.list(all).await.unwrap().into_inner().tenants;
     assert_eq!(listed.iter().map(|tenant| tenant.name.as_str()).collect::<Vec<_>>(), ["acme"]);
     let get = v1::GetJobRequest { job: "j".into(), ..Default::default() };

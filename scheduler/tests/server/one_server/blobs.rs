@@ -86,8 +86,10 @@ fn manifest(path: &str, content: &str) -> String {
 
 /// Applies a command, and moves cluster time forward by `later`.
 async fn execute(cluster: &Cluster, command: Command, later: Millis) {
-    let (log, view) = (cluster.server.log(), cluster.server.log().latest());
-    let (term, time) = (view.applied.term, log.clocks().cluster_time(&view.state) + later);
+    let log = cluster.server.log();
+    let view = cluster.server.log().latest();
+    let term = view.applied.term;
+    let time = log.clocks().cluster_time(&view.state) + later;
     let entry = Request::from_leader(command).into_envelope(&view.state, term, time).encode();
     log.node().propose_with_priority(Priority::Urgent, term, entry.into()).await.unwrap();
 }
@@ -117,8 +119,8 @@ async fn stores_only_reserved_and_verified_content() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn digest_gives_no_access_to_other_tenants_or_uploads() {
     let cluster = cluster().await;
-    let (mut owner, mut other) =
-        (Tenant::new(&cluster, "default").await, Tenant::new(&cluster, "other").await);
+    let mut owner = Tenant::new(&cluster, "default").await;
+    let mut other = Tenant::new(&cluster, "other").await;
     let job = owner.upload("file", "private").await.unwrap();
     owner.upload("file", "unrelated").await.unwrap();
 

@@ -104,8 +104,8 @@ impl Sessions {
         if self.open.len() >= SESSIONS_MAX {
             self.evict_one();
         }
-        let (secrets, removed) =
-            (Secrets { cookie: generate_secret(), csrf_token: generate_secret() }, CancellationToken::new());
+        let secrets = Secrets { cookie: generate_secret(), csrf_token: generate_secret() };
+        let removed = CancellationToken::new();
         let guard = removed.clone().drop_guard();
         self.open
             .insert(secrets.hash(), (Session { identity, expires: now + LIFETIME, removed, owner }, guard));

@@ -35,7 +35,8 @@ fn paths_are_never_removed() {
 
 #[test]
 fn method_reference_is_up_to_date() {
-    let (mut page, mut types) = (INTRODUCTION.to_owned(), Types::default());
+    let mut page = INTRODUCTION.to_owned();
+    let mut types = Types::default();
     let mut services: Vec<_> =
         DESCRIPTORS.services().filter(|service| service.package_name() == "berth.v1").collect();
     services.sort_by(|one, other| one.name().cmp(other.name()));

@@ -42,7 +42,8 @@ pub(super) fn message(
 }
 
 fn value(field: &FieldDescriptor, json: Json) -> Result<Value, ApiError> {
-    let (name, kind) = (field.name(), field.kind());
+    let name = field.name();
+    let kind = field.kind();
     let list =
         |items: Vec<Json>| items.into_iter().map(|item| single(name, &kind, item)).collect::<Result<_, _>>();
     match (json, &kind) {

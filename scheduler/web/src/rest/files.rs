@@ -41,7 +41,9 @@ pub(super) async fn read(caller: Caller, call: &Call) -> Result<Response, ApiErr
 }
 
 async fn list(mut files: Files) -> Result<Response, ApiError> {
-    let (mut items, mut bytes, mut truncated) = (Vec::new(), 0, false);
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    let mut truncated = false;
     while !truncated && let Some(FileItem::Entry(entry)) = files.next().await? {
         bytes += entry.encoded_len();
         truncated = items.len() == ENTRIES_MAX || bytes > LISTING_BYTES_MAX;

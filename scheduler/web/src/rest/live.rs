@@ -146,9 +146,11 @@ impl Topic {
     async fn start_read(&mut self) -> Read {
         sleep(self.pause).await;
         let permit = Arc::clone(&self.permits).acquire_owned().await;
-        let (client, call) = (self.client.clone(), Arc::clone(&self.call));
+        let client = self.client.clone();
+        let call = Arc::clone(&self.call);
         Box::pin(async move {
-            let (_permit, started) = (permit, Instant::now());
+            let _permit = permit;
+            let started = Instant::now();
             (call.send(&client, None).await, started.elapsed())
         })
     }

@@ -33,7 +33,8 @@ impl Client {
     /// Returns any error from the called method.
     pub async fn call_encoded(&self, method: &str, request: Bytes, mode: RetryMode) -> Result<Bytes, Error> {
         let send = |connection| {
-            let (path, request) = (PathAndQuery::try_from(format!("/{method}")), request.clone());
+            let path = PathAndQuery::try_from(format!("/{method}"));
+            let request = request.clone();
             async move {
                 let path = path.map_err(|_| Status::invalid_argument("invalid method name"))?;
                 let mut grpc = Grpc::new(connection).max_decoding_message_size(REPLY_BYTES_MAX);

@@ -84,7 +84,8 @@ impl Client {
 
     /// Performs a dry run of [`Client::repair`], with the same errors.
     pub async fn plan_repair(&self, repair: Repair) -> Result<BatchView, Error> {
-        let (Repair { tenant, job, window, only_stale, max_parallel }, stale_ok) = (repair, self.stale_ok());
+        let Repair { tenant, job, window, only_stale, max_parallel } = repair;
+        let stale_ok = self.stale_ok();
         let request = v1::PlanRepairRequest { tenant, job, window, only_stale, max_parallel, stale_ok };
         view(self.read(call!(BatchesClient::plan_repair, request)).await?)
     }

@@ -23,7 +23,9 @@ impl Client {
     /// Returns [`Error::NotFound`] if the subject does not exist, or [`Error::Invalid`] if the window is
     /// invalid.
     pub async fn lineage(&self, tenant: &str, subject: &str, window: &str) -> Result<TraceReply, Error> {
-        let (tenant, subject, window) = (tenant.to_owned(), subject.to_owned(), window.to_owned());
+        let tenant = tenant.to_owned();
+        let subject = subject.to_owned();
+        let window = window.to_owned();
         let request = v1::TraceRequest { tenant, subject, window, stale_ok: self.stale_ok() };
         self.read(call!(LineageClient::trace, request)).await
     }
@@ -33,8 +35,10 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NotFound`] if the job does not exist, or [`Error::Invalid`] if the window is invalid.
     pub async fn accept_windows(&self, tenant: &str, job: &str, window: &str) -> Result<(), Error> {
-        let (tenant, job, window, key) =
-            (tenant.to_owned(), job.to_owned(), window.to_owned(), IdempotencyKey::random());
+        let tenant = tenant.to_owned();
+        let job = job.to_owned();
+        let window = window.to_owned();
+        let key = IdempotencyKey::random();
         let request = v1::AcceptRequest { tenant, job, window, idempotency_key: key.wire() };
         self.write(key, call!(LineageClient::accept, request)).await.map(drop)
     }

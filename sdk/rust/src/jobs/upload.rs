@@ -80,7 +80,8 @@ impl Upload {
     /// # Errors
     /// Returns [`Error::Invalid`] if the path is invalid or the upload becomes too large.
     pub fn add_file(&mut self, path: &str, content: Vec<u8>) -> Result<(), Error> {
-        let (blob, mut files) = (Blob::of(&content), self.manifest.files().to_vec());
+        let blob = Blob::of(&content);
+        let mut files = self.manifest.files().to_vec();
         files.retain(|file| file.path != path);
         files.push(UploadedFile { path: path.to_owned(), executable: false, content: blob });
         self.manifest = Manifest::new(files).map_err(|error| cannot_upload(Path::new(path), error))?;
@@ -114,7 +115,8 @@ impl Client {
     /// has changed since it was hashed.
     pub async fn upload(&self, tenant: &str, upload: &Upload) -> Result<String, Error> {
         let encoded = upload.manifest.encode();
-        let (manifest, in_memory) = (Blob::of(&encoded), Source::Memory(encoded));
+        let manifest = Blob::of(&encoded);
+        let in_memory = Source::Memory(encoded);
         let blobs: Vec<Blob> = upload.manifest.blobs().into_iter().chain([manifest]).collect();
         let read = |range: BlobRange| upload.sources.get(&range.digest).unwrap_or(&in_memory).read(range);
         self.store_blobs(tenant, &blobs, manifest.digest, read).await?;

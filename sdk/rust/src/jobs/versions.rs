@@ -16,7 +16,8 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NotFound`] if the job does not exist.
     pub async fn job_versions(&self, tenant: &str, job: &str) -> Result<Vec<JobVersionView>, Error> {
-        let (tenant, job) = (tenant.to_owned(), job.to_owned());
+        let tenant = tenant.to_owned();
+        let job = job.to_owned();
         let request = ListJobVersionsRequest { tenant, job, stale_ok: self.stale_ok() };
         Ok(self.read(call!(JobsClient::list_versions, request)).await?.versions)
     }
@@ -26,7 +27,8 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NotFound`] if the job does not exist or the version is not retained.
     pub async fn job_version(&self, tenant: &str, job: &str, version: u64) -> Result<JobSpec, Error> {
-        let (tenant, job) = (tenant.to_owned(), job.to_owned());
+        let tenant = tenant.to_owned();
+        let job = job.to_owned();
         let request = GetJobVersionRequest { tenant, job, version, stale_ok: self.stale_ok() };
         let spec = self.read(call!(JobsClient::get_version, request)).await?.spec;
         spec.and_then(|spec| convert::job_spec::from_proto(spec).ok())
@@ -38,7 +40,9 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NotFound`] if the version is not retained, and otherwise fails as [`Client::submit`] does.
     pub async fn rollback_job(&self, tenant: &str, job: &str, version: u64) -> Result<Submitted, Error> {
-        let (key, tenant, job) = (IdempotencyKey::random(), tenant.to_owned(), job.to_owned());
+        let key = IdempotencyKey::random();
+        let tenant = tenant.to_owned();
+        let job = job.to_owned();
         let request = RollbackJobRequest { tenant, job, version, idempotency_key: key.wire() };
         let reply = self.write(key, call!(JobsClient::rollback, request)).await?;
         Ok(Submitted { version: reply.version, changed: reply.changed, run: None, index: reply.index })

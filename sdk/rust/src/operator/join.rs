@@ -77,7 +77,8 @@ impl Client {
 }
 
 fn bundle(issued: IssuedCertificate) -> Result<CredentialBundle, Error> {
-    let (certificate, keyring) = (issued.certificate.to_vec(), decode_keyring(&issued.keyring)?);
+    let certificate = issued.certificate.to_vec();
+    let keyring = decode_keyring(&issued.keyring)?;
     Ok(CredentialBundle { certificate, keyring, signed_epoch: None })
 }
 

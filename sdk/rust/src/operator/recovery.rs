@@ -42,7 +42,8 @@ impl Client {
 
     /// Lists the segments of task logs that a server stores, with their lengths. Segments are append-only.
     pub async fn log_segments(&self) -> Result<BTreeMap<String, u32>, Error> {
-        let (mut lengths, mut request) = (BTreeMap::new(), ListSegmentsRequest::default());
+        let mut lengths = BTreeMap::new();
+        let mut request = ListSegmentsRequest::default();
         loop {
             let reply = self.read(call!(LogSegmentsClient::list, request)).await?;
             lengths.extend(reply.lengths);

@@ -145,7 +145,9 @@ struct Node {
 
 impl Node {
     fn start(root: &Path, name: &'static str, authority: &Credentials) -> Result<Node> {
-        let (dir, key, keyring) = (root.join(name), HostKey::create()?, authority.keyring());
+        let dir = root.join(name);
+        let key = HostKey::create()?;
+        let keyring = authority.keyring();
         let identity = &Identity::Node(name.into());
         let request = CertificateRequest {
             identity,
@@ -159,7 +161,8 @@ impl Node {
             &key,
             &CredentialBundle { certificate, keyring: keyring.public(), signed_epoch: None },
         )?;
-        let (port, runtime) = (free_port()?, Runtime::new()?);
+        let port = free_port()?;
+        let runtime = Runtime::new()?;
         let config = Config {
             dir: dir.clone(),
             node: name.into(),
@@ -180,7 +183,8 @@ impl Node {
 
 /// Routes the published port of each node to an instance on the first.
 fn publish(nodes: &[Node], port: u16) -> Result<()> {
-    let (attempt, tenant) = (AttemptId(1), "bench");
+    let attempt = AttemptId(1);
+    let tenant = "bench";
     let ports = [("http".into(), port)].into();
     nodes[0].client.add_task(Task {
         attempt,

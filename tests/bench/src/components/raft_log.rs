@@ -89,7 +89,8 @@ fn redb_rate(directory: &Path, batch: usize, duration: Duration) -> Result<f64> 
     const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries");
     let database = Database::create(directory.join(format!("alone-{batch}.redb")))?;
     let entry = [7; PROPOSAL_BYTES];
-    let (mut commits, mut index) = (0u64, 0u64);
+    let mut commits = 0u64;
+    let mut index = 0u64;
     let started = Instant::now();
     while started.elapsed() < duration {
         let mut transaction = database.begin_write()?;

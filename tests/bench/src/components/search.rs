@@ -40,12 +40,14 @@ const QUERIES: [(&str, &str); 9] = [
 ];
 
 pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
-    let (dir, bytes) = (tempfile::tempdir()?, size.pick(5_000_000_000, 200_000_000));
+    let dir = tempfile::tempdir()?;
+    let bytes = size.pick(5_000_000_000, 200_000_000);
     let catalog = fill(dir.path(), bytes)?;
     let started = Instant::now();
     let everything = request("rows")?;
     search::complete(&catalog, &everything, everything.empty_response());
-    let (scan_seconds, megabytes) = (started.elapsed().as_secs_f64(), bytes as f64 / 1e6);
+    let scan_seconds = started.elapsed().as_secs_f64();
+    let megabytes = bytes as f64 / 1e6;
 
     let started = Instant::now();
     let mut process = Process::start(&std::env::current_exe()?.with_file_name(index::PROGRAM), dir.path())?;
@@ -57,10 +59,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         thread::sleep(Duration::from_millis(100));
     }
     report.section(&format!("{megabytes} MB of logs from 4 tenants, in {} segments", all.len()));
-    let (rate, scan_rate) = (
-        megabytes / started.elapsed().as_secs_f64(),
-        Baseline::from_seconds("full scan", scan_seconds / megabytes),
-    );
+    let rate = megabytes / started.elapsed().as_secs_f64();
+    let scan_rate = Baseline::from_seconds("full scan", scan_seconds / megabytes);
     report.limit(Row::rate("MB indexed", rate, &scan_rate), MB_PER_SECOND_MIN);
     let text = Baseline { name: "raw text", value: bytes as f64 };
     report.row(Row::size("log segments", dir_size(dir.path())? as f64, &text));
@@ -95,7 +95,8 @@ fn request(query: &str) -> Result<IndexRequest> {
 
 /// Runs one search the way a server does.
 fn find(process: &mut Process, catalog: &Catalog, query: &str) -> Result<(Duration, SearchResults)> {
-    let (started, request) = (Instant::now(), request(query)?);
+    let started = Instant::now();
+    let request = request(query)?;
     let tally =
         search::complete(catalog, &request, process.query_index(&request)?.context("the index is busy")?);
     let mut hits = Hits::new(catalog, &request.query);
@@ -108,7 +109,9 @@ fn find(process: &mut Process, catalog: &Catalog, query: &str) -> Result<(Durati
 }
 
 fn fill(dir: &Path, bytes: u64) -> Result<Catalog> {
-    let (mut store, mut written, mut random) = (Store::open(dir, Limits::default())?, 0, 1);
+    let mut store = Store::open(dir, Limits::default())?;
+    let mut written = 0;
+    let mut random = 1;
     for log_batch in 0.. {
         let time_ms = written * NOW_MS / bytes;
         if time_ms >= NOW_MS {
@@ -131,7 +134,9 @@ fn piece(number: u64, time_ms: u64, random: &mut u64) -> Fragment {
     let mut text = String::new();
     for _ in 0..200 {
         *random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        let (id, n, kind) = (*random >> 16, (*random >> 24) % 10_000, (*random >> 48) % 1000);
+        let id = *random >> 16;
+        let n = (*random >> 24) % 10_000;
+        let kind = (*random >> 48) % 1000;
         let message = match kind {
             0..2 => format!("ERROR db: connection reset by peer 10.0.{}.{}:5432", n / 100, n % 100),
             2..10 => format!("ERROR ValueError: cannot read a number in row {n} of the input"),
@@ -140,7 +145,9 @@ fn piece(number: u64, time_ms: u64, random: &mut u64) -> Fragment {
             _ => format!("INFO http: GET /api/orders/{n}?page={} status=200 took={}ms", n % 7, id % 900),
         };
         let second = time_ms / 1000;
-        let (day, hour, minute) = (second / 86_400 + 1, second / 3600 % 24, second / 60 % 60);
+        let day = second / 86_400 + 1;
+        let hour = second / 3600 % 24;
+        let minute = second / 60 % 60;
         let _ = writeln!(
             text,
             "2026-03-0{day}T{hour:02}:{minute:02}:{:02}.{:03}Z {message} request={id:012x}",

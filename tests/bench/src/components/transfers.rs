@@ -24,23 +24,27 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let rounds = size.pick(5, 3);
     let large = size.pick(1024, 256);
     for (name, files, bytes) in [("one large file", 1, large << 20), ("small files", 2_000, 16 << 10)] {
-        let (source, target) = (home.path().join("source"), home.path().join("target"));
+        let source = home.path().join("source");
+        let target = home.path().join("target");
         fs::create_dir(&source)?;
         let mut random = File::open("/dev/urandom")?;
         for number in 0..files {
             io::copy(&mut (&mut random).take(bytes), &mut File::create(source.join(number.to_string()))?)?;
         }
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        let mut ours = Vec::new();
+        let mut theirs = Vec::new();
         // Alternate between the tools, so that background noise affects both.
         for _ in 0..rounds {
-            let (from, to) = (source.display().to_string(), target.display().to_string());
+            let from = source.display().to_string();
+            let to = target.display().to_string();
             ours.push(copy(home.path(), &from, &to)?);
             fs::remove_dir_all(&target)?;
             let script = "cp -r \"$1\" \"$2\" && sync -f \"$2\"";
             theirs.push(timed(Command::new("sh").args(["-c", script, "sh"]).args([&source, &target]))?);
             fs::remove_dir_all(&target)?;
         }
-        let (ours, theirs) = (median(ours), median(theirs));
+        let ours = median(ours);
+        let theirs = median(theirs);
         report.section(&format!(
             "{files} files of {} KiB, including verification and fsync, median of {rounds} runs",
             bytes >> 10

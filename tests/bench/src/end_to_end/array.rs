@@ -120,7 +120,8 @@ fn create_bundle(directory: &Path) -> Result<()> {
 fn command_rate(directory: &Path, line: &str) -> Result<f64> {
     let started = Instant::now();
     let work = |number: usize| {
-        let (line, mut done) = (line.replace("THREAD", &number.to_string()), 0.0);
+        let line = line.replace("THREAD", &number.to_string());
+        let mut done = 0.0;
         while started.elapsed() < SANDBOX_DURATION {
             run_once(directory, &line)?;
             done += 1.0;

@@ -73,7 +73,8 @@ async fn measure(client: &Client, duration: Duration) -> Result<(Distribution, D
 
 /// Sends requests sequentially for `duration` and returns their latencies.
 async fn requests(client: &Client, duration: Duration) -> Result<Distribution> {
-    let (started, mut latencies) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut latencies = Vec::new();
     while started.elapsed() < duration {
         let sent = Instant::now();
         if latencies.len() % 2 == 0 {

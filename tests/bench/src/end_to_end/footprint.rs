@@ -36,7 +36,8 @@ pub(crate) fn run(_: Size, report: &mut Report) -> Result<()> {
 /// Waits for the memory of all processes to stabilize, and returns it.
 fn stable_memory(cluster: &Cluster) -> Result<Vec<u64>> {
     let started = Instant::now();
-    let (mut last, mut equal) = (cluster.memory()?, 0);
+    let mut last = cluster.memory()?;
+    let mut equal = 0;
     while equal < STABLE_READINGS {
         ensure!(started.elapsed() < TIMEOUT, "memory did not stabilize within {TIMEOUT:?}");
         thread::sleep(POLL_INTERVAL);

@@ -32,7 +32,9 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let cluster = runtime.block_on(Cluster::start(directory.path(), 1))?;
     let measure =
         |tasks: &str| runtime.block_on(async { Box::pin(seconds(&cluster.client()?, tasks)).await });
-    let (before, mapped, after) = (measure(&arrays)?, measure(&group)?, measure(&arrays)?);
+    let before = measure(&arrays)?;
+    let mapped = measure(&group)?;
+    let after = measure(&arrays)?;
     cluster.stop()?;
 
     report.section(&format!("three tasks for each of {items} items"));

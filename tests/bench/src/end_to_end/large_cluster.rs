@@ -49,10 +49,11 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let count = size.pick(5_000, 200);
     // Avoid /tmp, which may be a tmpfs.
     let directory = tempfile::tempdir_in(cluster::binary()?.with_file_name(""))?;
-    let (map_updates, syncs) =
-        (baseline::map_updates(), baseline::syncs(directory.path(), Duration::from_secs(1))?);
+    let map_updates = baseline::map_updates();
+    let syncs = baseline::syncs(directory.path(), Duration::from_secs(1))?;
     // Use separate runtimes, so that client requests do not wait behind the simulated nodes' work.
-    let (node_runtime, client_runtime) = (Runtime::new()?, Runtime::new()?);
+    let node_runtime = Runtime::new()?;
+    let client_runtime = Runtime::new()?;
     let cluster = start_servers(directory.path())?;
     let nodes = node_runtime.block_on(Nodes::start(count, cluster.endpoints(), None))?;
     report.section(&format!("three servers and {count} agents"));
@@ -141,8 +142,9 @@ impl Bench<'_> {
     /// busiest server in each second is counted as the leader, which gives an upper bound.
     async fn cost(&self, work: impl Future<Output = Result<()>>) -> Result<Cost> {
         let mut work = Box::pin(work);
-        let (mut before, started, mut leader) =
-            (self.cluster.cpu_time_per_process()?, Instant::now(), Duration::ZERO);
+        let mut before = self.cluster.cpu_time_per_process()?;
+        let started = Instant::now();
+        let mut leader = Duration::ZERO;
         loop {
             let ended = timeout(Duration::from_secs(1), &mut work).await.ok().transpose()?;
             let now = self.cluster.cpu_time_per_process()?;

@@ -100,14 +100,16 @@ struct Latencies {
 async fn run_sequentially(client: &Client, jobs: usize) -> Result<Latencies> {
     let mut watch = client.watch(WatchFilter { with_tasks: true, ..WatchFilter::default() });
     while !matches!(watch.next().await.context("the watch ended")??, WatchMessage::Mark(_)) {}
-    let (mut running, mut acknowledged) = (Vec::new(), Vec::new());
+    let mut running = Vec::new();
+    let mut acknowledged = Vec::new();
     for number in 0..jobs {
         let spec = job_spec(&format!("single-{number}"), "[\"/bin/sleep\", \"0.1\"]")?;
         let start = Instant::now();
         let submitted = client.submit(Submit::spec(spec).start()).await?;
         acknowledged.push(start.elapsed());
         let run = submitted.run.context("no run was started")?;
-        let (mut created, mut started) = (None, None);
+        let mut created = None;
+        let mut started = None;
         loop {
             let WatchMessage::Event(event) = watch.next().await.context("the watch ended")?? else {
                 continue;
@@ -142,7 +144,8 @@ async fn run_concurrently(cluster: &Cluster, client: &Client, jobs: usize) -> Re
     let permits = Arc::new(Semaphore::new(IN_FLIGHT));
     let mut submissions = JoinSet::new();
     for spec in specs {
-        let (client, permits) = (client.clone(), Arc::clone(&permits));
+        let client = client.clone();
+        let permits = Arc::clone(&permits);
         submissions.spawn(async move {
             let _permit = permits.acquire().await;
             client.submit(Submit::spec(spec).start()).await

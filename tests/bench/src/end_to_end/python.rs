@@ -50,7 +50,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
 
     // The first run registers the job and brings its files to the node.
     run_job("flows.py")?;
-    let (mut chain, mut starts) = (Duration::MAX, Duration::MAX);
+    let mut chain = Duration::MAX;
+    let mut starts = Duration::MAX;
     for _ in 0..size.pick(7, 3) {
         let start = |_| time(Command::new("python3").args(["-c", "pass"]));
         starts = starts.min((0..TASKS).map(start).sum::<Result<Duration>>()?);

@@ -31,7 +31,9 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let mut driver = Driver::new();
     for job in 0..jobs {
         let spec = spec(job)?;
-        let (tenant, job, spec) = (spec.tenant.clone(), spec.name.clone(), Some(Arc::new(spec)));
+        let tenant = spec.tenant.clone();
+        let job = spec.name.clone();
+        let spec = Some(Arc::new(spec));
         apply(&mut driver, Command::Submit(Submit { tenant, job, spec, ..Submit::default() }));
     }
     let before = resident_bytes()?;
@@ -43,7 +45,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let each = resident_bytes()?.saturating_sub(before) as f64 / edges as f64;
     report.limit(Row::size("memory per edge", each, &Baseline::KIB), EDGE_BYTES_MAX);
 
-    let (state, plain) = (driver.state(), baseline::map_updates());
+    let state = driver.state();
+    let plain = baseline::map_updates();
     let datasets: Vec<DatasetHandle> =
         state.tables().datasets().iter().map(|(dataset, _)| *dataset).collect();
     let mut time = |name: &str, expected: usize, query: &dyn Fn() -> Result<usize>| {
@@ -65,8 +68,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         let windows = windows(0, "2022-03-01..2022-03-07");
         let request = RepairRequest { windows, only_stale: false, max_parallel: 8, scope: TenantScope(None) };
         let plan = RepairPlan::new(state, &request, driver.now())?;
-        let (tallies, all) =
-            (Tally::of(state, plan.rebuilds(state, request.scope)), BTreeSet::from_iter(plan.windows.keys()));
+        let tallies = Tally::of(state, plan.rebuilds(state, request.scope));
+        let all = BTreeSet::from_iter(plan.windows.keys());
         ensure!(
             tallies.iter().all(|tally| tally.note(state, None, |window| all.contains(&window)).is_none())
         );

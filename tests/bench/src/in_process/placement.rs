@@ -29,8 +29,10 @@ const SMALL_QUEUE: u64 = 10_000;
 
 pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let (nodes, jobs) = size.pick((10_000, 100_000), (2_000, 20_000));
-    let (map_updates, idle) = (baseline::map_updates(), cluster(nodes)?);
-    let (few, many) = (with_jobs(&idle, SMALL_QUEUE, 1)?, with_jobs(&idle, jobs, 10)?);
+    let map_updates = baseline::map_updates();
+    let idle = cluster(nodes)?;
+    let few = with_jobs(&idle, SMALL_QUEUE, 1)?;
+    let many = with_jobs(&idle, jobs, 10)?;
     report.section(&format!(
         "{nodes} nodes, {TENANTS} tenants, {} tasks of {jobs} jobs in {CLASSES} classes",
         jobs * 10
@@ -45,7 +47,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     leader.planner.preemption_pass(&leader.state, leader.state.time());
     report.row(Row::time("preemption pass, cluster full", started.elapsed().as_secs_f64(), &map_updates));
 
-    let (with_few, with_many) = (second_pass(&few)?, second_pass(&many)?);
+    let with_few = second_pass(&few)?;
+    let with_many = second_pass(&many)?;
     let reference = Baseline::from_seconds("same with 10,000 queued tasks", with_few);
     report.limit(Row::time("1,000 placements in a pass", with_many, &reference), 1.5 * with_few);
     Ok(())
@@ -76,7 +79,8 @@ impl Leader {
     /// Runs up to `passes` placement passes. Returns the number of placements and the planner's time in
     /// seconds. Excludes `apply`, which `bench state` measures.
     fn place(&mut self, passes: usize) -> Result<(usize, f64)> {
-        let (mut placed, mut seconds) = (0, 0.0);
+        let mut placed = 0;
+        let mut seconds = 0.0;
         for _ in 0..passes {
             let started = Instant::now();
             self.planner.observe(&self.state, &std::mem::take(&mut self.events));
@@ -96,7 +100,8 @@ fn cluster(nodes: u64) -> Result<State> {
     let mut state = State::new();
     execute(&mut state, Command::SetStateMemory { bytes: 1 << 40 })?;
     for at in 0..nodes {
-        let (mut node, cores) = (test_node(&format!("n{at}")), 8u64 << (at % 5));
+        let mut node = test_node(&format!("n{at}"));
+        let cores = 8u64 << (at % 5);
         node.facts.capacity =
             [("cpu".into(), cores * 1000), ("memory".into(), cores << (31 + at % 3))].into();
         let attributes = [("zone", at % 7), ("rack", at * 100 / nodes), ("generation", at % 11)];
@@ -119,7 +124,8 @@ fn cluster(nodes: u64) -> Result<State> {
 fn with_jobs(idle: &State, jobs: u64, tasks: u32) -> Result<State> {
     let mut state = idle.clone();
     for at in 0..jobs {
-        let (tenant, job) = (format!("t{}", at % TENANTS), format!("j{at}"));
+        let tenant = format!("t{}", at % TENANTS);
+        let job = format!("j{at}");
         let class = (at % TENANTS * 2 + at / TENANTS % CLASSES_PER_TENANT * 201) % CLASSES;
         let task = TaskSpec { count: Count::Fixed(tasks), ..class_task(class)? };
         let spec = Some(Arc::new(JobSpec { tenant: tenant.clone(), ..test_job(&job, vec![task]) }));

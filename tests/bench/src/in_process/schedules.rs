@@ -93,7 +93,8 @@ fn submit(driver: &mut Driver, name: &str, jobs: u32, pattern: &Pattern, bodies:
             .map(|job| {
                 let name = format!("{name}-{job}");
                 let spec = JobSpec { name: name.clone(), ..specs[(job % bodies) as usize].clone() };
-                let (tenant, spec) = (spec.tenant.clone(), Some(Arc::new(spec)));
+                let tenant = spec.tenant.clone();
+                let spec = Some(Arc::new(spec));
                 (None, Command::Submit(Submit { tenant, job: name, spec, ..Submit::default() }))
             })
             .collect();

@@ -62,7 +62,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let store = snapshots::store(directory.path())?;
     let (during, written) = snapshots::write_under_load(&store, &mut fleet, &mut driver, steady.commands())?;
-    let (free, slowed) = (steady.p999_secs(), during.p999_secs());
+    let free = steady.p999_secs();
+    let slowed = during.p999_secs();
     report.note("snapshot", &written.to_string());
     report.note("apply without a snapshot", &steady.latencies().to_string());
     report.note("apply during a snapshot", &during.latencies().to_string());

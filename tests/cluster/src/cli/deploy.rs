@@ -65,7 +65,8 @@ fn check_jobs(cluster: &Cluster, tenant: &str, expected: &[&str]) -> Result<()> 
 #[test]
 fn another_checkout_prunes_only_the_jobs_that_are_gone() {
     with_cluster(1, async |cluster| {
-        let (one, two) = (cluster.path().join("one"), cluster.path().join("two"));
+        let one = cluster.path().join("one");
+        let two = cluster.path().join("two");
         for (name, fields) in [("a", ""), ("b", "after: { jobs: [a] }"), ("busy", ""), ("moved", "")] {
             write(cluster, &format!("one/jobs/{name}.yaml"), &spec(name, fields))?;
         }

@@ -74,8 +74,8 @@ fn tasks_stop_when_dev_exits_or_is_killed() {
             let name = if kill { "killed" } else { "stopped" };
             let temporary = cluster.directory(name)?;
             let log = cluster.path().join(name).with_extension("log");
-            let (listen, socket) =
-                (ports::free().to_string(), cluster.path().join(name).with_extension("sock"));
+            let listen = ports::free().to_string();
+            let socket = cluster.path().join(name).with_extension("sock");
             let mut command = programs::command("berth");
             command.args(["dev", "--listen", &listen]).arg("--socket").arg(&socket);
             command.env("TMPDIR", &temporary).stdout(Stdio::null());
@@ -150,7 +150,8 @@ fn rootless_dev_runs_example_and_warns_about_isolation() {
 fn rootless_task_is_sandboxed_and_allows_exec() {
     with_cluster(0, async |cluster| {
         let (dir, mut command) = unprivileged_dev(cluster, "sandbox-of-nobody")?;
-        let (port, socket) = (ports::free().to_string(), dir.join("sock"));
+        let port = ports::free().to_string();
+        let socket = dir.join("sock");
         command.args(["--listen", &port]).arg("--socket").arg(&socket).stdout(Stdio::null());
         let listen = address(&socket);
         let _dev = Daemon::start("berth dev", &mut command, &dir.with_extension("log"))?;

@@ -135,7 +135,8 @@ fn exec_command_stops_with_its_client_or_its_task() {
         until("the command to stop", TIMEOUT, async || Ok((!is_alive()?).then_some(()))).await?;
         writer.join().expect("the writer does not panic");
 
-        let (mut exec_client, script) = (cluster.command(), "touch there; exec sleep 300");
+        let mut exec_client = cluster.command();
+        let script = "touch there; exec sleep 300";
         let exec_client =
             exec_client.args(["exec", &run, "--", "sh", "-c", script]).stdin(Stdio::null()).spawn()?;
         until("the last command to start", TIMEOUT, async || {

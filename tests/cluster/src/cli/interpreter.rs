@@ -24,7 +24,8 @@ fn uv_installs_declared_dependencies_unless_there_is_a_virtualenv() -> Result<()
     let Some(uv_dir) = require_variable("BERTH_TEST_UV") else { return Ok(()) };
     let uv_dir = uv_dir.display();
     let home = tempfile::tempdir()?;
-    let (project, config) = (home.path().join("project"), home.path().join("uv.toml"));
+    let project = home.path().join("project");
+    let config = home.path().join("uv.toml");
     fs::create_dir(&project)?;
     fs::write(&config, format!("no-index = true\nfind-links = [{:?}]\n", home.path()))?;
     ensure!(Command::new("python3").args(["-c", BUILD_WHEEL]).current_dir(&home).status()?.success());

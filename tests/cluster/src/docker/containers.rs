@@ -49,8 +49,10 @@ fn container_runs_uploaded_script_and_waits_for_missing_engine() {
     let Some(host) = require_variable("BERTH_TEST_DOCKER_HOST") else { return };
     let host = host.display().to_string();
     with_cluster(1, async |cluster| {
-        let (home, jobs) = (tempfile::tempdir()?, tempfile::tempdir()?);
-        let (engine, socket) = (host.trim_start_matches("unix://"), home.path().join("docker.sock"));
+        let home = tempfile::tempdir()?;
+        let jobs = tempfile::tempdir()?;
+        let engine = host.trim_start_matches("unix://");
+        let socket = home.path().join("docker.sock");
         symlink(engine, &socket)?;
         let at = cluster.add_agent("a", "4")?;
         cluster.stop_agent(at).await?;

@@ -128,7 +128,8 @@ fn hung_docker_engine_at_startup_does_not_affect_exec_tasks() {
         let log = cluster.agents[agent].data_dir.with_extension("log");
         let count_sessions =
             || anyhow::Ok(fs::read_to_string(&log)?.matches("session established with the leader").count());
-        let (before, started) = (count_sessions()?, Instant::now());
+        let before = count_sessions()?;
+        let started = Instant::now();
         cluster.start_agent(agent)?;
         // The agent must register quickly. If its recovery takes longer than its lease, it loses its
         // attempts.

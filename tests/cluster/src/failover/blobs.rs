@@ -84,7 +84,8 @@ fn upload_survives_killed_leader_and_agent() {
     with_cluster(3, async |cluster| {
         let agent = cluster.add_agent("a", "1")?;
         cluster.wait_for_node("a").await?;
-        let (large, leader) = (create_project(cluster, small_files, large_mib)?, cluster.leader().await?);
+        let large = create_project(cluster, small_files, large_mib)?;
+        let leader = cluster.leader().await?;
         let client = cluster.command().args(RUN).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         until("the large file to be partly written", TIMEOUT, async || {
             Ok(blob_dir(cluster, leader)?.join(format!("{large}.partial")).exists().then_some(()))
@@ -125,7 +126,8 @@ fn corrupt_copies_are_replaced_and_lost_blobs_are_reported() {
     }
     with_cluster(3, async |cluster| {
         let agent = cluster.add_agent("a", "1")?;
-        let (large, leader) = (create_project(cluster, 1, 3)?, cluster.leader().await?);
+        let large = create_project(cluster, 1, 3)?;
+        let leader = cluster.leader().await?;
         check_output(&cluster.berth(&["job", "apply", "project/job.yaml", "--upload"])?, 0, &[])?;
         wait_for_copies(cluster, 6).await?;
         fs::write(blob_dir(cluster, leader)?.join(&large), vec![0; 3 << 20])?;

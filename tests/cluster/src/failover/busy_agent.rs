@@ -20,7 +20,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 #[test]
 fn restarts_during_launch_neither_lose_nor_duplicate_tasks() {
-    let (tasks, restarts) = (size(400, 10_000), size(6, 60));
+    let tasks = size(400, 10_000);
+    let restarts = size(6, 60);
     with_cluster(1, async |cluster| {
         let agent = cluster.add_agent("a", CPU)?;
         cluster.wait_for_node("a").await?;
@@ -33,7 +34,8 @@ fn restarts_during_launch_neither_lose_nor_duplicate_tasks() {
         for restart in 0..restarts {
             // Wait for a few more tasks to start, so that the restart happens while the agent is launching
             // tasks.
-            let (before, total) = (started(), usize::try_from(tasks)?);
+            let before = started();
+            let total = usize::try_from(tasks)?;
             until("more tasks to start", MINUTE, async || {
                 let now = started();
                 Ok((now > before + 5 || now >= total).then_some(()))

@@ -44,7 +44,8 @@ fn servers_with_slow_disks_elect_a_leader_and_accept_writes() {
 }
 
 fn compile_library(directory: &Path) -> Result<PathBuf> {
-    let (library, delay) = (directory.join("slow_fsync.so"), format!("-DDELAY_MS={FSYNC_MS}"));
+    let library = directory.join("slow_fsync.so");
+    let delay = format!("-DDELAY_MS={FSYNC_MS}");
     programs::compile_c(include_str!("slow_fsync.c"), &["-shared", "-fPIC", &delay], &library)?;
     Ok(library)
 }

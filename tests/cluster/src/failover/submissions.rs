@@ -59,11 +59,14 @@ fn leader_kill_neither_loses_nor_duplicates_jobs() {
 /// Submits jobs concurrently, kills the leader partway through, and restarts the killed server at the end.
 async fn submit_all(cluster: &mut Cluster, written: &Path) -> Result<(Vec<Accepted>, Instant)> {
     let leader = cluster.leader().await?;
-    let (next, client) = (Arc::new(AtomicUsize::new(0)), cluster.client()?);
+    let next = Arc::new(AtomicUsize::new(0));
+    let client = cluster.client()?;
     let (sender, mut receiver) = mpsc::channel(CONCURRENCY);
     let mut submitting = JoinSet::new();
     for _ in 0..CONCURRENCY {
-        let (next, client, sender) = (Arc::clone(&next), client.clone(), sender.clone());
+        let next = Arc::clone(&next);
+        let client = client.clone();
+        let sender = sender.clone();
         let written = written.to_owned();
         submitting.spawn(async move {
             loop {
@@ -76,7 +79,8 @@ async fn submit_all(cluster: &mut Cluster, written: &Path) -> Result<(Vec<Accept
         });
     }
     drop(sender);
-    let (mut accepted, mut killed): (Vec<Accepted>, _) = (Vec::new(), None);
+    let mut accepted: Vec<Accepted> = Vec::new();
+    let mut killed = None;
     while let Some(job) = receiver.recv().await {
         accepted.push(job);
         if accepted.len() == KILL_AFTER {

@@ -188,15 +188,17 @@ impl Cluster {
 
     /// Starts or restarts a server as one of the initial members.
     pub(crate) fn start_server(&mut self, at: usize) -> Result<()> {
-        let (id, peers, members) =
-            (self.servers[at].id.to_string(), self.servers[at].peers.to_string(), self.members());
+        let id = self.servers[at].id.to_string();
+        let peers = self.servers[at].peers.to_string();
+        let members = self.members();
         self.start_server_with(at, &["--id", &id, "--peer-listen", &peers, "--member", &members])
     }
 
     /// Starts a server with the standard flags plus `flags`, which set its membership.
     pub(crate) fn start_server_with(&mut self, at: usize, flags: &[&str]) -> Result<()> {
         let log = self.path().join(format!("server-{at}.log"));
-        let (channels, providers) = (self.channels(), self.providers());
+        let channels = self.channels();
+        let providers = self.providers();
         let server = &mut self.servers[at];
         let mut command = programs::command_at(&server.program);
         command
@@ -282,7 +284,9 @@ impl Cluster {
 
     /// Starts or restarts an agent.
     pub(crate) fn start_agent(&mut self, at: usize) -> Result<()> {
-        let (endpoints, shared, dir) = (self.endpoints(), self.shared(), self.path().to_owned());
+        let endpoints = self.endpoints();
+        let shared = self.shared();
+        let dir = self.path().to_owned();
         let agent = &mut self.agents[at];
         let log = agent.data_dir.with_extension("log");
         let mut command = programs::command_at(&agent.program);

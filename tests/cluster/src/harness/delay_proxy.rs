@@ -53,7 +53,8 @@ async fn forward(mut client: TcpStream, target: SocketAddr, delay: Duration) -> 
     let mut server = TcpStream::connect(target).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
+    let (from_client, to_client) = client.split();
+    let (from_server, to_server) = server.split();
     tokio::try_join!(copy(from_client, to_server, delay), copy(from_server, to_client, delay)).map(drop)
 }
 

@@ -48,7 +48,8 @@ impl Hosts {
     }
 
     pub(crate) fn server_with_flags(&self, host: u32, join: Option<&str>, flags: &[&str]) -> Result<Daemon> {
-        let (name, dir) = (format!("s{host}"), &self.dir);
+        let name = format!("s{host}");
+        let dir = &self.dir;
         let mut command = self.network.command_on(host, programs::program("berth"));
         command.args(["server", "--address", &address(host), "--metrics-listen", "127.0.0.1:0"]).args(flags);
         command.arg("--data-dir").arg(dir.join(&name)).arg("--socket").arg(dir.join(format!("{name}.sock")));

@@ -31,7 +31,8 @@ impl SecureServer {
     /// Starts the server with settings from environment variables.
     pub(crate) async fn start_with(cluster: &Cluster, variables: &[(&str, &str)]) -> Result<SecureServer> {
         let dir = cluster.directory("secure")?;
-        let (socket, port) = (dir.join("server.sock"), ports::free().to_string());
+        let socket = dir.join("server.sock");
+        let port = ports::free().to_string();
         let ui = ports::free().to_string();
         let mut command = programs::command("berth");
         command.args(["server", "--listen", &port, "--ui-listen", &ui, "--peer-listen", "127.0.0.1:0"]);

@@ -45,7 +45,8 @@ impl Shell {
     pub(crate) async fn run(&mut self, line: &str) -> Result<(i32, String)> {
         let input = self.bash.stdin.as_mut().context("the shell's stdin is closed")?;
         writeln!(input, "{{ {line}\n}} < /dev/null > .printed 2>&1; echo $? > .code")?;
-        let (code_file, printed_file) = (self.dir.join(".code"), self.dir.join(".printed"));
+        let code_file = self.dir.join(".code");
+        let printed_file = self.dir.join(".printed");
         let code =
             until(line, COMMAND_TIMEOUT, async || Ok(fs::read_to_string(&code_file)?.trim().parse().ok()))
                 .await?;

@@ -87,7 +87,8 @@ impl Sites {
         let sites = Sites { servers: BTreeMap::new(), agents: Vec::new(), _proxy: proxy, hosts };
         for (site, other) in [(EAST, WEST), (WEST, EAST)] {
             for Route { listen, target } in other.routes() {
-                let (ip, port) = (target.ip(), target.port());
+                let ip = target.ip();
+                let port = target.port();
                 sites.iptables(
                     site,
                     &format!("-t nat -A OUTPUT -p tcp -d {ip} --dport {port} -j DNAT --to {listen}"),

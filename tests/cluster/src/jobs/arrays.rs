@@ -85,7 +85,8 @@ fn max_parallel_limits_running_tasks() {
         check_output(&cluster.berth(&["why", "j"])?, 0, &["`max_parallel` of 2"])?;
         fs::write(dir.join("go"), "")?;
         check_output(&cluster.berth(&["run", "wait", "j"])?, 0, &[])?;
-        let (log, mut running) = (log(), 0);
+        let log = log();
+        let mut running = 0;
         for line in log.lines() {
             running += if line == "begin" { 1 } else { -1 };
             ensure!(running <= 2, "{log}");

@@ -22,7 +22,8 @@ fn backfill_follows_the_calendar_and_labels_select_the_job() {
     with_cluster(1, async |cluster| {
         cluster.add_agent("a", "4")?;
         cluster.wait_for_node("a").await?;
-        let (out, spec) = (cluster.directory("results")?, cluster.path().join("close.yaml"));
+        let out = cluster.directory("results")?;
+        let spec = cluster.path().join("close.yaml");
         fs::write(&spec, SPEC.replace("OUT", &out.display().to_string()))?;
         let berth = |line: &str| {
             let output = cluster.berth(&line.split(' ').collect::<Vec<_>>())?;

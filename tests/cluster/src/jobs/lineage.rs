@@ -42,7 +42,8 @@ fn repair_rebuilds_only_affected_windows_after_history_expires() {
         })
         .await?;
 
-        let (before, bad) = (results(&lake)?, lake.join("source/2025/03/30/05.csv"));
+        let before = results(&lake)?;
+        let bad = lake.join("source/2025/03/30/05.csv");
         fs::write(&bad, "bergen,1000000\n")?;
         run_ok(cluster, &format!("lineage {}", bad.display()), &["ops/ingest", "finance/forecast"])?;
         run_ok(
@@ -85,9 +86,11 @@ fn run_ok(cluster: &Cluster, line: &str, parts: &[&str]) -> Result<()> {
 }
 
 async fn prepare(cluster: &mut Cluster, first: &str, days: usize) -> Result<PathBuf> {
-    let (lake, specs) = (cluster.directory("lake")?, cluster.directory("specs")?);
+    let lake = cluster.directory("lake")?;
+    let specs = cluster.directory("specs")?;
     for entry in fs::read_dir(programs::repository().join("examples/lake"))? {
-        let (entry, lake_path) = (entry?, lake.display().to_string());
+        let entry = entry?;
+        let lake_path = lake.display().to_string();
         fs::write(
             specs.join(entry.file_name()),
             fs::read_to_string(entry.path())?.replace("/srv/lake", &lake_path),
@@ -134,7 +137,9 @@ async fn materialize(cluster: &Cluster, lake: &Path, hours: &str, windows: usize
 
 async fn repair_with_crashes(cluster: &mut Cluster, lake: &Path) -> Result<()> {
     let client = cluster.client()?;
-    let (tenant, job, window) = ("ops".to_owned(), "ingest".to_owned(), "2025-03-30".to_owned());
+    let tenant = "ops".to_owned();
+    let job = "ingest".to_owned();
+    let window = "2025-03-30".to_owned();
     let id = client
         .repair(Repair { tenant, job, window, only_stale: false, max_parallel: 1 }, IdempotencyKey::random())
         .await?

@@ -153,7 +153,8 @@ fn tenant_channel_triggers_and_resolves_a_pagerduty_alert() {
         }
         until("both events", DELIVERY_TIMEOUT, async || Ok(receiver.received().get(1).map(drop))).await?;
         let event = |index: usize| serde_json::from_slice::<Value>(&receiver.received()[index].body);
-        let (trigger, resolve) = (event(0)?, event(1)?);
+        let trigger = event(0)?;
+        let resolve = event(1)?;
         ensure!(trigger["event_action"] == "trigger" && trigger["routing_key"] == "key", "{trigger}");
         ensure!(trigger["payload"]["source"] == "default/j" && trigger["dedup_key"].is_string(), "{trigger}");
         ensure!(

@@ -95,7 +95,8 @@ async fn prepare(cluster: &mut Cluster, nodes: &[&str], tasks: &str) -> Result<(
 fn files_and_large_lists_pass_between_nodes() {
     with_cluster(3, async |cluster| {
         // The items span several pages in both sizes.
-        let (count, width) = (crate::size(80, 100_000).to_string(), crate::size(4_000, 60).to_string());
+        let count = crate::size(80, 100_000).to_string();
+        let width = crate::size(4_000, 60).to_string();
         prepare(cluster, &["a", "b"], &FAN_OUT.replace("COUNT", &count).replace("WIDTH", &width)).await?;
         check_output(&cluster.berth(&["job", "run", "job.yaml", "--wait"])?, 0, &[])?;
         check_output(&cluster.berth(&["logs", "j", "--task", "check"])?, 0, &["100000 50000 small values"])?;

@@ -144,7 +144,8 @@ fn remote_job_starts_once_and_is_cancelled_with_its_task() {
         ensure!(service.livy().jobs[1].1 == "killed", "{:?}", service.livy().jobs);
 
         // Livy forgets the job between two attempts. The third request shows that the first one has seen it.
-        let (third, polled) = (run()?, service.livy().polled);
+        let third = run()?;
+        let polled = service.livy().polled;
         until("the third job to be polled", TIMEOUT, async || {
             Ok((service.livy().polled > polled + 2).then_some(()))
         })

@@ -33,7 +33,8 @@ fn apply_tenants(cluster: &Cluster, text: &str, exit: i32, parts: &[&str]) -> Re
 #[test]
 fn c17_guarantee_is_reclaimed_despite_leader_kill_during_grace_period() {
     with_cluster(3, async |cluster| {
-        let (dir, client) = (cluster.directory("shares")?, cluster.client()?);
+        let dir = cluster.directory("shares")?;
+        let client = cluster.client()?;
         cluster.add_agent("n1", "2")?;
         cluster.wait_for_node("n1").await?;
         apply_tenants(cluster, TENANTS, 0, &["shop: added"])?;

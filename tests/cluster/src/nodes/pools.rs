@@ -19,7 +19,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 #[test]
 fn pool_scales_with_queue_despite_leader_and_instance_failures() {
     with_cluster(3, async |cluster| {
-        let (dir, client) = (cluster.directory("pool")?, cluster.client()?);
+        let dir = cluster.directory("pool")?;
+        let client = cluster.client()?;
         let apply = "pool apply burst --provider local --max 5 --shape cpu=1,memory=256Mi --cool-down 1s";
         check_output(
             &cluster.berth(&apply.split(' ').collect::<Vec<_>>())?,
@@ -75,9 +76,10 @@ fn pool_scales_with_queue_despite_leader_and_instance_failures() {
 /// `hold` exists.
 fn write_providers(cluster: &Cluster, dir: &Path) -> Result<()> {
     fs::write(dir.join("hold"), "")?;
-    let (script, berth) =
-        (programs::repository().join("examples/providers/local.sh"), programs::program("berth"));
-    let (dir, servers) = (dir.display(), cluster.endpoints());
+    let script = programs::repository().join("examples/providers/local.sh");
+    let berth = programs::program("berth");
+    let dir = dir.display();
+    let servers = cluster.endpoints();
     // Temporary files are readable only by their owner, as the server requires.
     let mut file = tempfile::NamedTempFile::new_in(cluster.path())?;
     write!(

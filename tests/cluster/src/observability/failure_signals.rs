@@ -15,7 +15,8 @@ use crate::observability::endpoints;
 fn failed_run_and_lost_node_are_logged_and_counted_once() {
     with_cluster(1, async |cluster| {
         cluster.add_agent("a", "1")?;
-        let (client, metrics) = (cluster.client()?, cluster.servers[0].metrics);
+        let client = cluster.client()?;
+        let metrics = cluster.servers[0].metrics;
         for (name, line) in [("good", "true"), ("bad", "false")] {
             let submitted = client.submit(Submit::spec(specs::shell(name, 1, "10m", line)?).start()).await?;
             client.wait(&submitted.run.context("a run")?).await?;

@@ -67,8 +67,10 @@ fn json_logs_have_the_run_id_in_every_span() {
 
         let [server, agent] = logs(cluster)?;
         ensure!(!server.contains(PRIVATE) && !agent.contains(PRIVATE), "a value from the spec was logged");
-        let (server, agent) = (json_lines_of(&server, &run), json_lines_of(&agent, &run));
-        let (request, proposal) = (first_span(&server, "api.request")?, first_span(&server, "raft.propose")?);
+        let server = json_lines_of(&server, &run);
+        let agent = json_lines_of(&agent, &run);
+        let request = first_span(&server, "api.request")?;
+        let proposal = first_span(&server, "raft.propose")?;
         ensure!(request["method"] == "berth.v1.Jobs/Submit" && request["tenant"] == "default", "{request}");
         ensure!(request["key"].is_string() && request["key"] == proposal["key"], "{request} {proposal}");
         let apply = first_span(&server, "raft.apply")?;

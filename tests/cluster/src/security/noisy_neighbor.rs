@@ -97,7 +97,8 @@ async fn add_tenant(secure: &SecureServer, name: &str, flags: &[&str]) -> Result
 /// sees that the node is unhealthy or has had to register again.
 async fn work(client: &Client, tenant: &str, monitor: &Client, duration: Duration) -> Result<Vec<Duration>> {
     let spec = JobSpec { tenant: tenant.to_owned(), ..berth_client::parse_spec("work", GOOD_JOB)? };
-    let (began, mut latencies) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut latencies = Vec::new();
     let epoch = monitor.node("n1").await?.epoch;
     while began.elapsed() < duration {
         let submitted =

@@ -178,7 +178,8 @@ fn rootless_dev_publishes_ports_and_leaves_no_proxy() {
     }
     with_cluster(0, async |_| {
         let home = tempfile::tempdir()?;
-        let (dir, published) = (home.path(), ports::free());
+        let dir = home.path();
+        let published = ports::free();
         std::os::unix::fs::chown(dir, Some(NOBODY.parse()?), None)?;
         // The build directory may be inaccessible to that user.
         let program = programs::install("berth", dir)?;
@@ -201,7 +202,8 @@ fn rootless_dev_publishes_ports_and_leaves_no_proxy() {
         });
         fs::write(dir.join("web.yaml"), spec.to_string())?;
         stdout_of(&mut berth("service apply web.yaml --no-wait"))?;
-        let (mut seen, url) = (BTreeSet::new(), format!("http://{published}/port"));
+        let mut seen = BTreeSet::new();
+        let url = format!("http://{published}/port");
         eventually("both instances", || {
             seen.insert(stdout_of(Command::new("curl").args(["-fsS", "--noproxy", "*", &url]))?);
             Ok(seen.len() == 2)

@@ -132,8 +132,8 @@ fn opensearch_keeps_its_data_through_a_rolling_restart() {
         stdout_of(Command::new("cp").arg("-r").arg(&distribution).arg(tenant.site.path("tools/opensearch")))?;
         fs::create_dir_all(tenant.site.path("tools/opensearch/plugins"))?;
         copy_example(tenant, "opensearch")?;
-        let (library, spec) =
-            (tenant.site.path("tools/open_files.so"), tenant.dir.join("opensearch/search.yaml"));
+        let library = tenant.site.path("tools/open_files.so");
+        let spec = tenant.dir.join("opensearch/search.yaml");
         programs::compile_c(include_str!("open_files.c"), &["-shared", "-fPIC"], &library)?;
         let env = format!("env:\n  LD_PRELOAD: {}", library.display());
         fs::write(&spec, fs::read_to_string(&spec)?.replace("env:", &env))?;
@@ -142,7 +142,8 @@ fn opensearch_keeps_its_data_through_a_rolling_restart() {
         tenant.berth("job run opensearch/load.yaml --wait")?;
         // A node's ID is stored in its data directory.
         let members = "_cat/nodes?h=name,id&full_id&s=name";
-        let (before, processes) = (get(members)?, tenant.processes()?);
+        let before = get(members)?;
+        let processes = tenant.processes()?;
         ensure!(before.lines().count() == 3 && processes.len() >= 3, "{before} {processes:?}");
 
         tenant.berth("service restart search")?;

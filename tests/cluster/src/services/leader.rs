@@ -59,7 +59,8 @@ fn fields(version: &str, leader_port: u16, replicas_port: u16) -> Value {
 fn addresses_follow_the_lock_and_an_update_moves_it_once() {
     with_tenant(Lease::shared, async |tenant| {
         let tenant = &*tenant;
-        let (leader_port, replicas_port) = (unused_port(), unused_port());
+        let leader_port = unused_port();
+        let replicas_port = unused_port();
         let nominate = |indexes: &str| {
             fs::write(tenant.dir.join("next"), indexes)?;
             fs::rename(tenant.dir.join("next"), tenant.dir.join("candidates"))

@@ -79,7 +79,8 @@ fn history(tenant: &Tenant) -> Result<Vec<Operation>> {
 fn parse(record: &Value) -> Result<Operation> {
     let number = |field: &str| record[field].as_u64().unwrap_or(0);
     let holder = record["session"].as_str().map(|id| BuildHasherDefault::<DefaultHasher>::new().hash_one(id));
-    let (session, value) = (holder.unwrap_or(0), number("value"));
+    let session = holder.unwrap_or(0);
+    let value = number("value");
     let outcome = match record["applied"].as_bool() {
         Some(true) => Outcome::Applied,
         Some(false) => Outcome::Refused,

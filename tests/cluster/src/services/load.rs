@@ -36,7 +36,8 @@ impl<'a> Load<'a> {
         pause_ms: u64,
     ) -> Result<Load<'a>> {
         let arguments = |source: &str, address: &str| {
-            let (prefix, script) = (tenant.dir.join(source), tenant.site.path("tools/load.lua"));
+            let prefix = tenant.dir.join(source);
+            let script = tenant.site.path("tools/load.lua");
             let line = format!(
                 "env LOAD={} PAUSE_MS={pause_ms} wrk -t1 -c{CONNECTIONS} -d1h --timeout 20s -s {} http://{address}{path}",
                 prefix.display(),

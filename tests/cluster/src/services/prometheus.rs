@@ -26,7 +26,9 @@ fn scrapes_only_the_instances_of_its_tenant() {
             check_output(&server.local(&["tenant", "apply", tenant])?, 0, &[])?;
             server.token(&[&format!("{tenant}/prometheus"), "--role", "viewer"])
         };
-        let (acme, other, evil) = (viewer("acme")?, viewer("other")?, viewer("evil")?);
+        let acme = viewer("acme")?;
+        let other = viewer("other")?;
+        let evil = viewer("evil")?;
         let discovery = format!("http://{}/v1/metrics/targets", server.ui);
         let jobs = [("acme", &acme), ("other", &other)].map(|(name, token)| {
             let login = json!({ "type": "Bearer", "credentials": token });
@@ -34,7 +36,8 @@ fn scrapes_only_the_instances_of_its_tenant() {
             json!({ "job_name": name, "scrape_interval": "1s", "authorization": login, "http_sd_configs": [source] })
         });
         fs::write(server.dir.join("prometheus.yml"), json!({ "scrape_configs": jobs }).to_string())?;
-        let (mut command, address) = (Command::new(program), ports::free());
+        let mut command = Command::new(program);
+        let address = ports::free();
         command.current_dir(&server.dir).arg(format!("--web.listen-address={address}"));
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb"]);
         let _prometheus = Daemon::start("Prometheus", &mut command, &server.dir.join("prometheus.log"))?;

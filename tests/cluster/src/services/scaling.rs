@@ -19,8 +19,8 @@ fn per_node_instance_does_not_keep_a_pool_from_shrinking() {
     with_tenant(Lease::exclusive, async |tenant| {
         let site = &tenant.site;
         site.discard();
-        let (script, berth) =
-            (programs::repository().join("examples/providers/local.sh"), programs::program("berth"));
+        let script = programs::repository().join("examples/providers/local.sh");
+        let berth = programs::program("berth");
         let [machines, tools, work] = ["machines", "tools", "work"].map(|name| site.path(name));
         let server = site.hosts.socket(1);
         // Temporary files are readable only by their owner, as the server requires.

@@ -37,7 +37,8 @@ fn standbys_report_their_lag_and_take_over_without_loss() {
 
 async fn switch_over(sites: &Sites, to: Site, blob: &str) -> Result<()> {
     upload(sites, blob)?;
-    let (host, ids) = (to.servers[0], to.servers.map(|id| id.to_string()).join(","));
+    let host = to.servers[0];
+    let ids = to.servers.map(|id| id.to_string()).join(",");
     check_output(&sites.berth(host, "operator standby switch-over")?, 0, &[&format!("voters: {ids}")])?;
     ensure!(count_copies(sites, to, blob)? == 3, "the switchover did not wait for a blob");
     sites.json(host, &format!("operator standby switch-over --to {ids}"))?;

@@ -133,7 +133,8 @@ fn schedule_and_retention_survive_failures() {
 #[test]
 fn incomplete_backups_expire_nothing() {
     with_cluster(1, async |cluster| {
-        let (code, to) = (cluster.path().join("code"), cluster.path().join("backups/"));
+        let code = cluster.path().join("code");
+        let to = cluster.path().join("backups/");
         fs::create_dir(&code)?;
         fs::create_dir_all(to.join("generations"))?;
         fs::write(code.join("check.sh"), "true")?;

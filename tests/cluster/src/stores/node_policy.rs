@@ -120,8 +120,9 @@ fn read_grant_opens_only_its_paths_to_its_tenants() {
         // Without the sticky bit, any user could replace the granted directories.
         fs::set_permissions(&secure.dir, Permissions::from_mode(0o1777))?;
         let homes = secure.dir.join("homes");
-        let (ann, backup, private) =
-            (homes.join("ann"), secure.dir.join("backup"), secure.dir.join("private"));
+        let ann = homes.join("ann");
+        let backup = secure.dir.join("backup");
+        let private = secure.dir.join("private");
         for dir in [&ann, &private] {
             fs::create_dir_all(dir)?;
             fs::write(dir.join("diary"), "dear diary")?;
@@ -132,7 +133,9 @@ fn read_grant_opens_only_its_paths_to_its_tenants() {
         symlink("/etc/shadow", homes.join("to-shadow"))?;
         fs::create_dir(&backup)?;
         fs::set_permissions(&backup, Permissions::from_mode(0o777))?;
-        let (homes, to, all) = (homes.display(), backup.display(), secure.dir.display());
+        let homes = homes.display();
+        let to = backup.display();
+        let all = secure.dir.display();
         let grants = format!(
             "[{{ path = '{homes}', tenants = ['default'] }}, {{ path = '{to}', tenants = ['default'] }}, \
              {{ path = '{all}', tenants = ['greedy'] }}, \

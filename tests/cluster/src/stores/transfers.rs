@@ -66,7 +66,8 @@ impl StoreServer {
 
     pub(crate) async fn azurite_queues(dir: &Path) -> Result<Option<StoreServer>> {
         let Some(blobs) = require_variable("BERTH_TEST_AZURITE") else { return Ok(None) };
-        let (address, mut command) = (ports::free(), Command::new(blobs.with_file_name("azurite-queue")));
+        let address = ports::free();
+        let mut command = Command::new(blobs.with_file_name("azurite-queue"));
         command.args(["--silent", "--skipApiVersionCheck", "--disableTelemetry", "--inMemoryPersistence"]);
         command.args(["--queuePort", &address.port().to_string()]).current_dir(dir).stdout(Stdio::null());
         StoreServer::spawn(&mut command, address, &dir.join("queues.log")).await.map(Some)
@@ -75,7 +76,8 @@ impl StoreServer {
     /// Starts PostgreSQL with trust authentication. If the tests run as root, it runs as `postgres`, because
     /// it refuses to run as root.
     pub(crate) async fn postgres(programs: &Path, dir: &Path) -> Result<StoreServer> {
-        let (address, data) = (ports::free(), dir.join("database"));
+        let address = ports::free();
+        let data = dir.join("database");
         fs::create_dir(&data)?;
         let user = User::from_name("postgres")?.filter(|_| Uid::effective().is_root());
         if let Some(user) = &user {
@@ -149,7 +151,8 @@ impl StoreServer {
     pub(super) async fn cassandra(dir: &Path) -> Result<Option<StoreServer>> {
         let Some(jars) = require_variable("BERTH_TEST_CASSANDRA") else { return Ok(None) };
         let files = programs::repository().join("executors/transfer/tests/integration/connectors/cassandra");
-        let (address, config) = (ports::free(), dir.join("cassandra.yaml"));
+        let address = ports::free();
+        let config = dir.join("cassandra.yaml");
         let settings = fs::read_to_string(files.join("cassandra.yaml"))?
             .replace("$STORAGE_PORT", &ports::free().port().to_string())
             .replace("$PORT", &address.port().to_string());
@@ -166,7 +169,8 @@ impl StoreServer {
     pub(super) async fn solr(dir: &Path, cores: &[&str]) -> Result<Option<StoreServer>> {
         let Some(jars) = require_variable("BERTH_TEST_SOLR") else { return Ok(None) };
         let files = programs::repository().join("executors/transfer/tests/integration/search/solr");
-        let (address, home) = (ports::free(), dir.join("solr"));
+        let address = ports::free();
+        let home = dir.join("solr");
         for core in cores {
             let conf = home.join(core).join("conf");
             fs::create_dir_all(&conf)?;
@@ -360,7 +364,8 @@ fn task_waits_for_preconditions_and_postconditions() {
         cluster.add_agent("a", "2")?;
         cluster.wait_for_node("a").await?;
         let work_dir = cluster.directory("inbox")?;
-        let (shown, out) = (work_dir.display(), cluster.directory("out")?.join("sum"));
+        let shown = work_dir.display();
+        let out = cluster.directory("out")?.join("sum");
         let out = out.display();
         let spec = format!(
             "apiVersion: berth/v1\nkind: Job\nname: load\ntasks:\n  - name: load\n    \

@@ -173,7 +173,8 @@ async fn take_snapshot(cluster: &Cluster) -> Result<()> {
         providers: None,
         backup: None,
     };
-    let (tasks, registry) = (Tasks::new(), Registry::new());
+    let tasks = Tasks::new();
+    let registry = Registry::new();
     let server = Server::start(config, &tasks, &registry, &Health::new()).await?;
     let written = || !registry.encode().contains("berth_raft_stored_snapshots_total 0");
     until("a snapshot", READY_TIMEOUT, async || Ok((server.log().is_leader() && written()).then_some(())))
@@ -182,7 +183,8 @@ async fn take_snapshot(cluster: &Cluster) -> Result<()> {
     server.join().await?;
     // This process may still hold locks on the files, so replace them with copies.
     for entry in fs::read_dir(&stopped.data_dir)?.collect::<Vec<_>>() {
-        let (file, copy) = (entry?.path(), cluster.path().join("copy"));
+        let file = entry?.path();
+        let copy = cluster.path().join("copy");
         if file.is_file() {
             fs::copy(&file, &copy)?;
             fs::rename(copy, file)?;

@@ -68,7 +68,9 @@ fn copy(from: &Path, to: &Path, edits: &[Edit]) -> Result<()> {
     }
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (path, name, kind) = (entry.path(), entry.file_name(), entry.file_type()?);
+        let path = entry.path();
+        let name = entry.file_name();
+        let kind = entry.file_type()?;
         if name == ".git" || name == "target" || to.starts_with(&path) {
             continue;
         }

@@ -40,7 +40,8 @@ tasks:
 #[test]
 fn upgrade_rollback_and_upgrade_under_load_lose_nothing() {
     with_only_cluster(3, async |cluster| {
-        let (old, new) = (programs::program("berth"), next_release::program());
+        let old = programs::program("berth");
+        let new = next_release::program();
         fs::write(cluster.path().join("warmup.yaml"), NEW_FIELD_SPEC)?;
         for name in ["a", "b"] {
             cluster.add_agent(name, "1")?;
@@ -103,7 +104,8 @@ fn upgrade_rollback_and_upgrade_under_load_lose_nothing() {
 #[test]
 fn new_cluster_starts_at_highest_common_feature_level() {
     with_only_cluster(3, async |cluster| {
-        let (old, new) = (programs::program("berth"), next_release::program());
+        let old = programs::program("berth");
+        let new = next_release::program();
         recreate_cluster(cluster, [&new, &new, &old]).await?;
         ensure!(level(cluster).await? == MAX_SUPPORTED);
         recreate_cluster(cluster, [&new, &new, &new]).await?;
@@ -219,8 +221,8 @@ async fn replace_agents(
     indexes: &[usize],
     program: &Path,
 ) -> Result<()> {
-    let (client, expected_level) =
-        (cluster.client()?, if program == next_release::program() { NEXT } else { MAX_SUPPORTED });
+    let client = cluster.client()?;
+    let expected_level = if program == next_release::program() { NEXT } else { MAX_SUPPORTED };
     for &at in indexes {
         cluster.stop_agent(at).await?;
         cluster.agents[at].program = program.to_owned();
@@ -237,7 +239,8 @@ async fn replace_agents(
 
 async fn check_exits_as_too_old(cluster: &mut Cluster, at: usize) -> Result<()> {
     let mut daemon = cluster.servers[at].daemon.take().context("the server was not started")?;
-    let (status, log) = (daemon.wait_for_exit(TIMEOUT).await?, daemon.log()?);
+    let status = daemon.wait_for_exit(TIMEOUT).await?;
+    let log = daemon.log()?;
     ensure!(status.code().is_some_and(|code| code != 0) && !log.contains("panicked"), "{status}: {log}");
     ensure!(
         log.contains(&format!("too old for its cluster: the cluster is at feature level {NEXT}")),

@@ -167,7 +167,8 @@ impl World {
         self.cluster.state = backup.restored(epoch);
         for name in NODES {
             let Some(node) = self.cluster.state.node_named(name) else { continue };
-            let (epoch, volumes) = (self.cluster.state.node(node).epoch, Some(vec![self.fuzzer.text()]));
+            let epoch = self.cluster.state.node(node).epoch;
+            let volumes = Some(vec![self.fuzzer.text()]);
             let recovered = RecoveredAttempts { node, epoch, attempts: attempts.clone(), volumes };
             self.cluster.execute(Command::RecordRecoveredAttempts(recovered));
         }
@@ -181,7 +182,8 @@ impl World {
         else {
             return None;
         };
-        let (mut labels, mut origin) = (launch.labels, launch.origin?);
+        let mut labels = launch.labels;
+        let mut origin = launch.origin?;
         match self.fuzzer.below(6) {
             0 => labels.index = self.fuzzer.number32(),
             1 => labels.number = self.fuzzer.number32(),
@@ -189,7 +191,8 @@ impl World {
             3 => (labels.run, origin) = (self.any(), RunOrigin { logical_date: self.time(), ..self.any() }),
             _ => {}
         }
-        let (user, update) = (Some(self.fuzzer.number32()), Some(self.update()));
+        let user = Some(self.fuzzer.number32());
+        let update = Some(self.update());
         Some(RecoveredAttempt {
             attempt,
             labels,
@@ -203,9 +206,10 @@ impl World {
     fn user_command(&mut self) -> Command {
         let runs = self.cluster.state.tables().runs().iter().map(|(_, run)| run.id);
         let run = self.fuzzer.pick(runs).unwrap_or(RunId(0));
-        let (tenant, job) =
-            (DEFAULT_TENANT.to_owned(), self.fuzzer.pick(CORPUS.iter()).unwrap().name.clone());
-        let (node, duration) = (NODES[self.fuzzer.below(2)].to_owned(), Millis(self.fuzzer.number()));
+        let tenant = DEFAULT_TENANT.to_owned();
+        let job = self.fuzzer.pick(CORPUS.iter()).unwrap().name.clone();
+        let node = NODES[self.fuzzer.below(2)].to_owned();
+        let duration = Millis(self.fuzzer.number());
         let texts = ["1970-01-01", "2027-01-15", "9999-12-31", "9999-12-31T23", "1970-01..9999-12"];
         let text = self.fuzzer.pick(texts).unwrap().to_owned();
         let windows = WindowSelector { tenant: tenant.clone(), job: job.clone(), text };

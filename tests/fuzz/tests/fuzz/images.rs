@@ -22,7 +22,8 @@ fn hostile_image_changes_nothing_outside_its_directory() {
         let mut acceptance = Acceptance::default();
         for mut fuzzer in cases(300) {
             let home = tempfile::tempdir().unwrap();
-            let (layout, outside) = (home.path().join("image"), Outside::new(home.path()).unwrap());
+            let layout = home.path().join("image");
+            let outside = Outside::new(home.path()).unwrap();
             fs::create_dir_all(layout.join("blobs/sha256")).unwrap();
             fs::write(layout.join("oci-layout"), "{}").unwrap();
             let layers: Vec<Value> =

@@ -121,7 +121,8 @@ impl Simulation {
         };
         let id = self.connections.len() as u64;
         let server_generation = self.server(server).generation;
-        let (up, down) = (Stream::new(), Stream::new());
+        let up = Stream::new();
+        let down = Stream::new();
         self.connections.push(Connection {
             agent,
             agent_generation,
@@ -187,7 +188,8 @@ impl Simulation {
 
     pub(crate) fn on_up(&mut self, id: u64) {
         let now = self.now;
-        let (agent, server) = (self.connection(id).agent, self.connection(id).server);
+        let agent = self.connection(id).agent;
+        let server = self.connection(id).server;
         let paused = self.server(server).paused_until > now;
         let stuck = paused || self.network.is_partitioned(Endpoint::Agent(agent), Endpoint::Server(server));
         self.connection(id).up.scheduled = false;
@@ -212,7 +214,9 @@ impl Simulation {
     pub(crate) fn on_down(&mut self, id: u64) {
         let now = self.now;
         let connection = self.connection(id);
-        let (agent, generation, server) = (connection.agent, connection.agent_generation, connection.server);
+        let agent = connection.agent;
+        let generation = connection.agent_generation;
+        let server = connection.server;
         let session = connection.session;
         connection.down.scheduled = false;
         let paused = self.agents[agent].paused_until > now;
@@ -250,7 +254,8 @@ impl Simulation {
         let connection = self.connection(id);
         connection.up.items.clear();
         connection.down.items.clear();
-        let (server, generation) = (connection.server, connection.server_generation);
+        let server = connection.server;
+        let generation = connection.server_generation;
         self.deliver_to_server(server, generation, AgentEvent::Closed(ConnectionId(id)));
         false
     }

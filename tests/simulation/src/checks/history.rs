@@ -137,7 +137,8 @@ impl History {
     /// Checks that the state's time is never in the future, regardless of the servers' clocks, so that
     /// nothing fires early.
     fn check_time_not_ahead(&self, after: &State) -> Result<(), String> {
-        let (max, is) = (Timestamp(EPOCH + self.now) + AHEAD_MAX, after.time());
+        let max = Timestamp(EPOCH + self.now) + AHEAD_MAX;
+        let is = after.time();
         if is <= max { Ok(()) } else { Err(format!("state time is ahead by {}", is.since(max - AHEAD_MAX))) }
     }
 

@@ -84,7 +84,8 @@ impl Simulation {
             return Ok(());
         }
         self.counts.overlaps += 1;
-        let (from, to) = (first.execution.started.0 - EPOCH, ended.saturating_sub(EPOCH));
+        let from = first.execution.started.0 - EPOCH;
+        let to = ended.saturating_sub(EPOCH);
         let unsupervised = &self.agents[first.agent].unsupervised;
         let supervised = !unsupervised.iter().any(|(gone, back)| *gone < to && *back > from);
         let allowed = match policy {

@@ -253,7 +253,8 @@ impl Observed {
     /// With overlap, a ready instance is stopped only after its successor has been ready for `min_healthy`, or has
     /// long lacked capacity. With volumes, the stop leaves at most `max_parallel` indexes unready.
     fn check_stops(&self, service: &Snapshot<'_>, counts: &mut Counts) -> Result<(), String> {
-        let (state, policy) = (service.state, service.spec.update);
+        let state = service.state;
+        let policy = service.spec.update;
         let wanted = service.indexes.iter().filter(|(index, _)| service.wanted.contains(index));
         let ready = wanted.clone().filter(|(_, runs)| runs.iter().any(Instance::is_ready)).count();
         for (index, runs) in wanted.filter(|(_, runs)| runs[0].is_stopping && self.was_serving(&runs[0])) {

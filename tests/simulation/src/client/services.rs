@@ -132,7 +132,8 @@ fn service_task(name: &str, runs_for: Millis) -> TaskSpec {
 }
 
 fn submit(tenant: &str, spec: JobSpec, start: Option<RequestId>) -> Command {
-    let (tenant, job) = (tenant.to_owned(), spec.name.clone());
+    let tenant = tenant.to_owned();
+    let job = spec.name.clone();
     let spec = Some(Arc::new(JobSpec { tenant: tenant.clone(), ..spec }));
     Command::Submit(Submit { tenant, job, spec, start, ..Submit::default() })
 }

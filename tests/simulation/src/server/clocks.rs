@@ -35,14 +35,17 @@ impl Simulation {
         let Some(running) = self.running(id, generation) else { return };
         let membership = running.member.status().membership.clone();
         for peer in membership.active().filter(|peer| *peer != id) {
-            let (here, there) = (Endpoint::Server(id), Endpoint::Server(peer));
+            let here = Endpoint::Server(id);
+            let there = Endpoint::Server(peer);
             let cut = self.network.is_partitioned(here, there) || self.network.is_partitioned(there, here);
             let unavailable = self.server(peer).up.is_none() || self.server(peer).paused_until > self.now;
             if cut || unavailable || self.network.drops_message() || self.network.drops_message() {
                 continue;
             }
-            let (there, back) = (self.network.delay(), self.network.delay());
-            let (sent, arrives) = (self.now, self.now + there);
+            let there = self.network.delay();
+            let back = self.network.delay();
+            let sent = self.now;
+            let arrives = self.now + there;
             let peer_server = self.server(peer);
             let clocks = peer_server.clocks(arrives);
             let wall =

@@ -74,7 +74,8 @@ impl Simulation {
 
     pub(crate) fn leader_now(&mut self, id: u64) -> Now {
         let at = self.now;
-        let (reading, cluster_time) = (self.reading(id), self.cluster_time(id));
+        let reading = self.reading(id);
+        let cluster_time = self.cluster_time(id);
         let server = self.server(id);
         let time = reading.map_or(server.wall(at), |reading| reading.time);
         Now {
@@ -273,7 +274,8 @@ impl Simulation {
     pub(crate) fn redirect(&mut self, id: u64) -> Box<agent::ToAgent> {
         let leader = self.server(id).up.as_ref().and_then(|running| running.member.status().leader);
         let reached = leader.filter(|leader| {
-            let (here, there) = (Endpoint::Server(id), Endpoint::Server(*leader));
+            let here = Endpoint::Server(id);
+            let there = Endpoint::Server(*leader);
             !self.network.is_partitioned(here, there) && !self.network.is_partitioned(there, here)
         });
         let address = reached.map(crate::agent::connection::address).unwrap_or_default();

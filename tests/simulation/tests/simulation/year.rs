@@ -64,7 +64,8 @@ impl Cluster {
         let zone = ["Europe/Berlin", "America/New_York", "Asia/Kolkata", "Australia/Sydney"][job % 4];
         let cron = Pattern::Cron(format!("{minute} * * * *"));
         let when = Recurrence { timezone: zone.to_owned(), ..Recurrence::new(cron) };
-        let (tenant, name) = ("default".to_owned(), format!("job-{job}"));
+        let tenant = "default".to_owned();
+        let name = format!("job-{job}");
         let spec = JobSpec {
             schedule: Some(Schedule::new(when, Overlap::Skip)),
             ..fixtures::test_job(&name, vec![fixtures::test_task("work", &[])])
@@ -75,7 +76,8 @@ impl Cluster {
 
     fn pause(&mut self, job: usize, until: Option<u64>) {
         let pause = until.map(|until| PauseRequest { note: String::new(), until: Some(Timestamp(until)) });
-        let (tenant, job) = ("default".to_owned(), format!("job-{job}"));
+        let tenant = "default".to_owned();
+        let job = format!("job-{job}");
         assert_eq!(self.execute(Command::PauseJob { tenant, job, pause }), Reply::Done);
     }
 
@@ -96,7 +98,8 @@ impl Cluster {
     /// Places and completes a batch of queued tasks. Returns false if the queue is empty.
     fn run_tasks(&mut self, node: NodeHandle) -> bool {
         const BATCH_SIZE: usize = 8;
-        let (epoch, journal) = (self.state.node(node).epoch, self.state.node(node).journal);
+        let epoch = self.state.node(node).epoch;
+        let journal = self.state.node(node).journal;
         let waiting = self.state.index().queue().iter().take(BATCH_SIZE);
         let tasks: Vec<TaskHandle> = waiting.map(|key| self.state.step(key.step).task(0)).collect();
         if tasks.is_empty() {

@@ -87,7 +87,8 @@ impl Options {
         let query = timeout(SIGN_IN_TIMEOUT, select_all(redirects)).await;
         let (query, ..) =
             query.map_err(|_| Failure::other("cannot sign in: the browser did not return within 10m"))?;
-        let (code, tenant) = (authorization_code(query)?, self.tenant.unwrap_or_default());
+        let code = authorization_code(query)?;
+        let tenant = self.tenant.unwrap_or_default();
         let issued =
             client.finish_sso(SsoRedirect { redirect_uri, code, verifier: begun.verifier, tenant }).await?;
         session.output.info(&format!("This login is valid for {}.", DurationArg::from(issued.lifetime)));
@@ -191,7 +192,8 @@ mod tests {
         let browser = async {
             let _idle = TcpStream::connect(address).await.unwrap();
             for (target, status) in [("/sso?code=a&state=x", "404"), ("/sso?code=b%2F&state=s", "200")] {
-                let (mut stream, mut response) = (TcpStream::connect(address).await.unwrap(), String::new());
+                let mut stream = TcpStream::connect(address).await.unwrap();
+                let mut response = String::new();
                 stream
                     .write_all(format!("GET {target} HTTP/1.1\r\nhost: a\r\n\r\n").as_bytes())
                     .await

@@ -245,7 +245,8 @@ async fn check_limits(session: &Session, client: &Client, limits: &[(String, u64
 
 /// Returns warnings for cases where the change does less than a user might expect.
 fn warnings(before: &TenantInTree, after: &TenantInTree) -> Vec<String> {
-    let (name, guarantee) = (&after.spec.name, &after.policy.guarantee);
+    let name = &after.spec.name;
+    let guarantee = &after.policy.guarantee;
     let mut warnings = Vec::new();
     if !guarantee.is_empty() && *guarantee != before.policy.guarantee {
         warnings.extend(
@@ -279,7 +280,8 @@ fn report(before: Option<&TenantInTree>, after: &TenantInTree) -> (String, Value
     };
     let lines: String =
         differences.iter().map(|[name, old, new]| format!("  ~ {name}: {old} -> {new}\n")).collect();
-    let (weight, limits) = (berth_spec::milli(after.weight_milli()), units::limits(&spec.limit));
+    let weight = berth_spec::milli(after.weight_milli());
+    let limits = units::limits(&spec.limit);
     let text = format!(
         "{}: {outcome}, weight {weight}, limits: {limits}, notify: {}\n{lines}",
         spec.name,
@@ -311,7 +313,9 @@ mod tests {
     }
 
     fn acme() -> TenantInTree {
-        let (weight, max_running, notify) = (Some(1500), Some(Some(3)), vec!["ops".into()]);
+        let weight = Some(1500);
+        let max_running = Some(Some(3));
+        let notify = vec!["ops".into()];
         Settings { weight, max_running, notify, ..limits(&["cpu=4", "memory=1Gi"]) }
             .change(TenantInTree::new("acme"))
             .unwrap()

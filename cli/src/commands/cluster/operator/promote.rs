@@ -88,7 +88,8 @@ impl Promote {
         if self.resume.dry_run {
             return self.resume.run(session, client).await;
         }
-        let (started, forecasts) = (Instant::now(), resume::for_forecasts(client)?);
+        let started = Instant::now();
+        let forecasts = resume::for_forecasts(client)?;
         while started.elapsed() < self.wait_for_nodes.get()
             && !forecasts.plan_resume(self.resume.catch_up).await?.disconnected_nodes.is_empty()
         {

@@ -73,7 +73,8 @@ struct Target {
 
 impl Restore {
     pub(super) async fn run(self, session: &Session) -> Result<Exit, Failure> {
-        let (server, backup) = (self.target.stopped.config()?, read_backup(&self.file)?);
+        let server = self.target.stopped.config()?;
+        let backup = read_backup(&self.file)?;
         super::snapshot::warn_of_missing_blobs(session, &backup);
         self.logs.as_deref().map(saved_logs::find).transpose()?;
         let default_address = config::Server::default().peer_listen;
@@ -115,8 +116,9 @@ impl Restore {
 impl Recover {
     pub(super) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let plan = Plan::recover(&self.target.stopped.config()?.data_dir, self.target.epoch.is_some())?;
-        let (term, index, time) =
-            (plan.backup.metadata.term, plan.backup.metadata.index, plan.backup.state.time().rfc3339());
+        let term = plan.backup.metadata.term;
+        let index = plan.backup.metadata.index;
+        let time = plan.backup.state.time().rfc3339();
         session
             .output
             .info(&format!("the log of member {} ends at term {term}, index {index} ({time})", plan.member));
@@ -160,7 +162,8 @@ impl Target {
     }
 
     fn execute(&self, session: &Session, plan: Plan, start: &str) -> Result<Exit, Failure> {
-        let (member, as_of) = (plan.member, plan.backup.state.time());
+        let member = plan.member;
+        let as_of = plan.backup.state.time();
         let Restored { cluster, epoch } =
             plan.execute(self.epoch, u128::from_be_bytes(IdempotencyKey::random().bytes()))?;
         let text = format!(

@@ -15,8 +15,9 @@ use crate::session::Session;
 /// Incrementally copies log segments into `dir`. Never deletes anything from it.
 pub(super) async fn save(session: &Session, dir: &Path) -> Result<(), Failure> {
     let write_error = |error: io::Error| Failure::cannot_write(dir, &error);
-    let (client, mut store, mut copied) =
-        (session.client()?, Store::open(dir, Limits::default()).map_err(write_error)?, 0);
+    let client = session.client()?;
+    let mut store = Store::open(dir, Limits::default()).map_err(write_error)?;
+    let mut copied = 0;
     for (text, length) in client.log_segments().await? {
         let unknown_format = || {
             Failure::usage(format!("unrecognized log segment `{text}`; use the same release as the servers"))
@@ -50,7 +51,8 @@ pub(super) fn find(dir: &Path) -> Result<Vec<SegmentName>, Failure> {
 
 /// Copies the segments into a data directory, where the server discovers them at startup.
 pub(super) fn restore(dir: &Path, data_dir: &Path) -> Result<(), Failure> {
-    let (segments, to) = (find(dir)?, data_dir.join(logs::DIR));
+    let segments = find(dir)?;
+    let to = data_dir.join(logs::DIR);
     let copy =
         |()| segments.iter().try_for_each(|segment| fs::copy(segment.path(dir), segment.path(&to)).map(drop));
     fs::create_dir_all(&to).and_then(copy).map_err(|error| {

@@ -26,7 +26,8 @@ pub(crate) struct SkipEntry {
 
 impl SkipEntry {
     pub(super) fn run(self, session: &Session) -> Result<Exit, Failure> {
-        let (index, data_dir) = (self.index, self.server.config()?.data_dir);
+        let index = self.index;
+        let data_dir = self.server.config()?.data_dir;
         let evidence = if self.force { Evidence::Forced } else { Evidence::Crashed };
         let plan = Plan::new(&data_dir, index, evidence).map_err(|error| with_causes(&error))?;
         let command = plan.command.clone();

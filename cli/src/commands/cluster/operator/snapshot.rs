@@ -101,7 +101,8 @@ pub(super) fn warn_of_missing_blobs(session: &Session, backup: &Backup) {
 fn show(session: &Session, backup: &Backup) -> Result<Exit, Failure> {
     warn_of_missing_blobs(session, backup);
     let Backup { metadata: about, state, .. } = backup;
-    let (tables, cluster) = (state.tables(), ClusterId(about.cluster).to_string());
+    let tables = state.tables();
+    let cluster = ClusterId(about.cluster).to_string();
     let counts = [
         ("tenants", tables.tenants().len()),
         ("jobs", state.index().jobs().len()),

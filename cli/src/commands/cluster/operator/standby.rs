@@ -74,7 +74,8 @@ impl Standby {
 impl SwitchOver {
     async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         let to = if self.to.is_empty() { default_target(client).await? } else { self.to };
-        let (started, ids) = (Instant::now(), view::member_ids(&to));
+        let started = Instant::now();
+        let ids = view::member_ids(&to);
         let mut progress = client.switch_over(&to, None).await?;
         let resume = resume_command(&to);
         session.output.info(&format!("switching over; if this command is interrupted, run `{resume}`"));

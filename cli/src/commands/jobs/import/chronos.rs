@@ -166,7 +166,8 @@ fn schedule(job: &mut Value, mut iso: String, unsupported: &mut Vec<Unsupported>
 /// Converts a Chronos job to a task, using the Chronos defaults for omitted fields.
 fn task(job: &mut Value, name: &str) -> Result<Value, String> {
     let variable = |pair: &Value| Some((pair["name"].as_str()?.to_owned(), literal(pair["value"].as_str()?)));
-    let (cores, mebibytes) = (amount(job, "/cpus").unwrap_or(0.1), amount(job, "/mem").unwrap_or(128.0));
+    let cores = amount(job, "/cpus").unwrap_or(0.1);
+    let mebibytes = amount(job, "/mem").unwrap_or(128.0);
     let mut task = json!({
         "name": sanitize(name),
         "resources": { "cpu": format!("{:.0}m", cores * 1000.0), "memory": format!("{mebibytes:.0}Mi") },

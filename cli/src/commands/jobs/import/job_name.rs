@@ -52,7 +52,8 @@ pub(super) fn choose(
 
 /// The file name of the program that a simple command runs.
 fn program(command: &Command) -> Option<&str> {
-    let (mut previous, mut expects_lock) = ("", false);
+    let mut previous = "";
+    let mut expects_lock = false;
     command.argv().iter().find_map(|word| {
         let name = file_name(word);
         let is_user =

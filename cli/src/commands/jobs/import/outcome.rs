@@ -112,10 +112,12 @@ impl Outcome {
 }
 
 fn json(outcomes: &[Outcome], files: &Files) -> Value {
-    let (mut specs, mut not_converted) = (Vec::new(), Vec::new());
+    let mut specs = Vec::new();
+    let mut not_converted = Vec::new();
     for outcome @ Outcome { source, job, unsupported } in outcomes {
         specs.extend(job.iter().map(|job| {
-            let (file, complete) = (files.path(job).display().to_string(), outcome.is_complete());
+            let file = files.path(job).display().to_string();
+            let complete = outcome.is_complete();
             json!({ "from": source, "tenant": job.tenant, "job": job.name, "file": file, "complete": complete })
         }));
         not_converted.extend(unsupported.iter().map(|Unsupported { what, reason, is_blocking }| {

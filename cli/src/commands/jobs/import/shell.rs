@@ -65,7 +65,8 @@ impl HereDocument {
     /// Consumes the body and the delimiter. Without a delimiter this consumes nothing, because the `<<` was
     /// probably a shift, as in `(( a << 2 ))`.
     fn take_body(&self, chars: &mut Peekable<Chars<'_>>) -> Option<String> {
-        let (mut rest, mut body) = (chars.clone(), String::new());
+        let mut rest = chars.clone();
+        let mut body = String::new();
         while rest.peek().is_some() {
             let line: String = rest.by_ref().take_while(|c| *c != '\n').collect();
             let line = if self.strips_tabs { line.trim_start_matches('\t') } else { line.as_str() };
@@ -110,8 +111,8 @@ impl Command {
 
     /// The variables that the program, such as `export` or `read`, sets for the commands that follow.
     fn declared_names(&self) -> impl Iterator<Item = &str> {
-        let (is_setter, is_exporter) =
-            (SETTERS.contains(&self.program()), EXPORTERS.contains(&self.program()));
+        let is_setter = SETTERS.contains(&self.program());
+        let is_exporter = EXPORTERS.contains(&self.program());
         let operands = self.argv().iter().skip(1).map(String::as_str);
         let operands = operands.take_while(move |word| (is_setter || is_exporter) && *word != "in");
         operands.filter_map(move |word| assigned_name(word).or(is_setter.then_some(word)))
@@ -123,7 +124,8 @@ impl Command {
     }
 
     fn relative_path(&self) -> Option<&str> {
-        let (program, argv) = (self.program(), self.argv());
+        let program = self.program();
+        let argv = self.argv();
         let operands = argv.iter().skip(1).filter(|word| !word.starts_with('-'));
         let path_count =
             if FILE_PROGRAMS.contains(&program) { argv.len() } else { usize::from(program == "find") };
@@ -180,7 +182,8 @@ impl Script {
             return;
         }
         let outer = self.assigned.clone();
-        let (mut chars, mut documents) = (text.chars().peekable(), Vec::new());
+        let mut chars = text.chars().peekable();
+        let mut documents = Vec::new();
         while chars.peek().is_some() {
             let command = self.scan_command(&mut chars, &mut documents, depth);
             if let Some(script) = command.inner_script() {
@@ -209,7 +212,8 @@ impl Script {
         depth: usize,
     ) -> Command {
         let mut command = Command::default();
-        let (mut redirection, mut prefix_names) = (String::new(), Vec::new());
+        let mut redirection = String::new();
+        let mut prefix_names = Vec::new();
         while let Some(&next) = chars.peek() {
             if !is_separator(next) && next != '#' {
                 let has_quotes = chars.clone().take_while(|c| !is_separator(*c)).any(|c| "'\"\\".contains(c));
@@ -303,7 +307,8 @@ impl Script {
     }
 
     fn scan_word(&mut self, chars: &mut Peekable<Chars<'_>>, depth: usize) -> String {
-        let (mut word, mut is_quoted) = (String::new(), false);
+        let mut word = String::new();
+        let mut is_quoted = false;
         while let Some(next) = chars.next_if(|c| is_quoted || !is_separator(*c)) {
             match next {
                 '"' => is_quoted = !is_quoted,

@@ -128,8 +128,8 @@ fn converts_dispatch_to_params_and_hooks_to_dependencies() {
         json!({ "Name": name, "Driver": "raw_exec", "Config": config, "Lifecycle": lifecycle })
     };
     let job = json!({ "Meta": { "n": "7" }, "ParameterizedJob": { "MetaRequired": ["Day"], "MetaOptional": ["n"] } });
-    let (tidy, proxy) =
-        (task("tidy", json!({ "Hook": "poststop" })), task("proxy", json!({ "Sidecar": true })));
+    let tidy = task("tidy", json!({ "Hook": "poststop" }));
+    let proxy = task("proxy", json!({ "Sidecar": true }));
     let spec = nomad(job, json!([tidy, task("main", Value::Null), proxy]));
     assert_contains(
         &spec,
@@ -183,7 +183,8 @@ fn stopped_or_parameterized_nomad_job_has_no_schedule() {
 #[test]
 fn nomad_variables_are_converted_or_reported() {
     let entrypoint = ["${NOMAD_TASK_NAME}", "${NOMAD_TASK_DIR}", "${NOMAD_ALLOC_DIR}", "/local/c"];
-    let (config, env) = (json!({ "image": "x", "entrypoint": entrypoint }), json!({ "PATH": "/a:${PATH}" }));
+    let config = json!({ "image": "x", "entrypoint": entrypoint });
+    let env = json!({ "PATH": "/a:${PATH}" });
     let spec =
         nomad(json!({}), json!([{ "Name": "My.Task", "Driver": "docker", "Config": config, "Env": env }]));
     assert_contains(

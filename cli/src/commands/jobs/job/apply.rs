@@ -54,7 +54,8 @@ impl Apply {
         // This fails unless every file has loaded, so a broken file never causes its jobs to be pruned.
         let (mut specs, mut validations): (Vec<_>, Vec<_>) =
             batch.validate(session, &client).await?.into_iter().unzip();
-        let (mut orphans, mut kept) = (Vec::new(), BTreeSet::new());
+        let mut orphans = Vec::new();
+        let mut kept = BTreeSet::new();
         if self.prune {
             (orphans, kept) =
                 Box::pin(prune::find(&client, &checkouts, &specs, self.specs.tenant.as_deref())).await?;
@@ -62,7 +63,8 @@ impl Apply {
         let takeovers =
             Box::pin(compare_sources(session, &client, &checkouts, &mut specs, &mut validations)).await?;
         let has_changes = !orphans.is_empty() || validations.iter().any(|validation| validation.changes);
-        let (mut jobs, mut names) = (Vec::new(), Vec::new());
+        let mut jobs = Vec::new();
+        let mut names = Vec::new();
         for (spec, validation) in specs.into_iter().zip(&validations) {
             let name = format!("{}/{}", spec.parsed.job.tenant, spec.parsed.job.name);
             let starts_update = spec.parsed.job.service.is_some() && validation.changes && !self.plan;
@@ -126,7 +128,8 @@ impl Apply {
         client: &Client,
         orphans: &[Orphan],
     ) -> Result<(Vec<Value>, Vec<Failure>), Failure> {
-        let (mut pruned, mut failures) = (Vec::new(), Vec::new());
+        let mut pruned = Vec::new();
+        let mut failures = Vec::new();
         for orphan in orphans {
             let result = if self.plan { Ok(orphan.plan()) } else { orphan.delete(client).await };
             match result {
@@ -157,7 +160,9 @@ async fn compare_sources(
     let mut takeovers = Vec::new();
     for (spec, validation) in specs.iter_mut().zip(validations) {
         let Some(source) = checkouts.iter().find_map(|checkout| checkout.source_of(spec)) else { continue };
-        let (tenant, name, to) = (&spec.parsed.job.tenant, &spec.parsed.job.name, source.repository);
+        let tenant = &spec.parsed.job.tenant;
+        let name = &spec.parsed.job.name;
+        let to = source.repository;
         let registered = match client.job(tenant, name, 0).await {
             Err(Error::NotFound { .. }) => continue,
             found => found?,
@@ -193,7 +198,8 @@ async fn apply(
     checkouts: &[Checkout],
     key: Option<IdempotencyKey>,
 ) -> Result<(String, Value), Failure> {
-    let (tenant, name) = (spec.parsed.job.tenant.clone(), spec.parsed.job.name.clone());
+    let tenant = spec.parsed.job.tenant.clone();
+    let name = spec.parsed.job.name.clone();
     let (submitted, warnings) = submit(session, client, spec, validation, checkouts, key).await?;
     let outcome = if submitted.changed { "registered" } else { "unchanged" };
     let json = json!({

@@ -48,13 +48,16 @@ enum Mode {
 }
 
 pub(crate) async fn run(session: &Session, args: Backfill) -> Result<Exit, Failure> {
-    let (from_ms, until_ms) = (args.from.0, args.until.map_or_else(units::now_ms, |until| until.0));
+    let from_ms = args.from.0;
+    let until_ms = args.until.map_or_else(units::now_ms, |until| until.0);
     if from_ms > until_ms {
-        let (from, until) = (units::timestamp(from_ms), units::timestamp(until_ms));
+        let from = units::timestamp(from_ms);
+        let until = units::timestamp(until_ms);
         return Err(Failure::usage(format!("--from ({from}) is later than --until ({until})"))
             .help("set --from to the start of the range and --until, which defaults to now, to its end"));
     }
-    let (client, (tenant, job)) = (session.client()?, args.job.parts());
+    let client = session.client()?;
+    let (tenant, job) = args.job.parts();
     let request = Request {
         tenant: tenant.to_owned(),
         job: job.to_owned(),

@@ -112,7 +112,8 @@ mod tests {
     #[test]
     fn submodules_and_sparse_files_are_omitted_but_deleted_files_are_not() {
         let home = tempfile::tempdir().unwrap();
-        let (tree, object) = (home.path(), "1".repeat(40));
+        let tree = home.path();
+        let object = "1".repeat(40);
         git(tree, &["init", "--object-format=sha1"]).unwrap();
         std::fs::create_dir_all(tree.join("jobs/module")).unwrap();
         for (mode, name) in [("100644", "deleted.yaml"), ("160000", "module"), ("100644", "sparse.yaml")] {

@@ -54,8 +54,10 @@ impl Selection {
         session: &Session,
         results: Vec<Result<(String, Value), Error>>,
     ) -> Result<Exit, Failure> {
-        let (total, mut text, mut documents, mut failures) =
-            (results.len(), String::new(), Vec::new(), Vec::new());
+        let total = results.len();
+        let mut text = String::new();
+        let mut documents = Vec::new();
+        let mut failures = Vec::new();
         for result in results {
             match result {
                 Ok((line, document)) => {
@@ -97,7 +99,9 @@ pub(crate) struct History {
 }
 
 pub(crate) async fn pause(session: &Session, Pause { jobs, note, until }: Pause) -> Result<Exit, Failure> {
-    let (client, until_ms, mut results) = (session.client()?, until.map(|until| until.0), Vec::new());
+    let client = session.client()?;
+    let until_ms = until.map(|until| until.0);
+    let mut results = Vec::new();
     for (tenant, name) in jobs.find(&client).await? {
         // Otherwise, `--until` would resume a job that someone has paused for another reason.
         if jobs.selector.is_some()
@@ -120,7 +124,8 @@ pub(crate) async fn pause(session: &Session, Pause { jobs, note, until }: Pause)
 }
 
 pub(crate) async fn resume(session: &Session, jobs: &Selection) -> Result<Exit, Failure> {
-    let (client, mut results) = (session.client()?, Vec::new());
+    let client = session.client()?;
+    let mut results = Vec::new();
     for (tenant, name) in jobs.find(&client).await? {
         let text = format!("{tenant}/{name}: resumed\n");
         let json = json!({ "tenant": tenant, "job": name, "paused": false });

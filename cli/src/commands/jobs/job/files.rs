@@ -38,9 +38,11 @@ impl SpecFiles {
         upload: UploadArgs,
         allow_empty: bool,
     ) -> Result<Batch, Failure> {
-        let (mut loader, mut batch) = (Loader::new(output, self.tenant.clone(), upload), Batch::default());
+        let mut loader = Loader::new(output, self.tenant.clone(), upload);
+        let mut batch = Batch::default();
         for path in &self.paths {
-            let (is_dir, count_before) = (Path::new(path).is_dir(), batch.count());
+            let is_dir = Path::new(path).is_dir();
+            let count_before = batch.count();
             let files = if is_dir { find_candidates(Path::new(path))? } else { vec![path.clone()] };
             for file in files {
                 let is_job_file = if is_dir { loader.is_job_file(&file) } else { Ok(true) };

@@ -33,7 +33,9 @@ pub(super) async fn find(
     current: &[Spec],
     tenant: Option<&str>,
 ) -> Result<(Vec<Orphan>, BTreeSet<String>), Failure> {
-    let (defined, mut gone, mut kept) = (specs::names(current), BTreeMap::new(), BTreeSet::new());
+    let defined = specs::names(current);
+    let mut gone = BTreeMap::new();
+    let mut kept = BTreeSet::new();
     let mut tenants: BTreeSet<&str> = current.iter().map(|spec| spec.parsed.job.tenant.as_str()).collect();
     if tenants.is_empty() {
         tenants.insert(tenant.unwrap_or(default_tenant()));

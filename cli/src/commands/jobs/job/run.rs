@@ -118,7 +118,8 @@ impl Run {
             Target::File(spec) => spec.upload.as_deref().and_then(spec_file::left_out),
             Target::Registered { .. } => None,
         };
-        let (has_date, has_params) = (self.as_of.is_some(), !self.params.is_empty());
+        let has_date = self.as_of.is_some();
+        let has_params = !self.params.is_empty();
         let configure = |submit| {
             let submit =
                 self.params.into_iter().fold(submit, |all: Submit, (name, value)| all.param(name, value));

@@ -110,7 +110,8 @@ impl Batch {
     pub(super) fn sorted(self) -> Result<Batch, Failure> {
         let mut files: BTreeMap<(&str, &str), &str> = BTreeMap::new();
         for Spec { file, parsed, .. } in &self.specs {
-            let (tenant, name) = (&parsed.job.tenant, &parsed.job.name);
+            let tenant = &parsed.job.tenant;
+            let name = &parsed.job.name;
             if let Some(other) = files.insert((tenant, name), file) {
                 let message = format!("`{other}` and `{file}` both define job {tenant}/{name}");
                 return Err(Failure::new(Exit::InvalidSpec, None, message));

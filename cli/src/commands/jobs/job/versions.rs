@@ -46,7 +46,8 @@ pub(super) async fn show_spec(session: &Session, job: &JobArg, version: u64) -> 
 }
 
 pub(super) async fn diff(session: &Session, Diff { job, from, to }: Diff) -> Result<Exit, Failure> {
-    let (client, (tenant, name)) = (session.client()?, job.parts());
+    let client = session.client()?;
+    let (tenant, name) = job.parts();
     let to = match to {
         Some(to) => to,
         None => client.job(tenant, name, 0).await?.version,
@@ -54,7 +55,8 @@ pub(super) async fn diff(session: &Session, Diff { job, from, to }: Diff) -> Res
     let Some(from) = from.or((to > 1).then(|| to - 1)) else {
         return Err(Failure::new(Exit::NotFound, None, format!("{tenant}/{name} has only one version")));
     };
-    let (before, after) = (fetch(&client, &job, from).await?, fetch(&client, &job, to).await?);
+    let before = fetch(&client, &job, from).await?;
+    let after = fetch(&client, &job, to).await?;
     let (lines, differences) = compare(&before, &after);
     let lines = match lines.as_str() {
         "" if before == after => "  no differences\n",
@@ -69,7 +71,8 @@ pub(super) async fn diff(session: &Session, Diff { job, from, to }: Diff) -> Res
 pub(super) async fn rollback(session: &Session, Rollback { job, target }: Rollback) -> Result<Exit, Failure> {
     let (tenant, name) = job.parts();
     let submitted = session.client()?.rollback_job(tenant, name, target).await.map_err(to_failure)?;
-    let (version, changed) = (submitted.version, submitted.changed);
+    let version = submitted.version;
+    let changed = submitted.changed;
     let outcome = if changed { format!("restored version {target} as") } else { "unchanged,".to_owned() };
     let json = || json!({ "tenant": tenant, "job": name, "restored": target, "version": version, "changed": changed });
     session.output.data(|| format!("{tenant}/{name}: {outcome} version {version}\n"), json)

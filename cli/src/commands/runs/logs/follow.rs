@@ -98,7 +98,8 @@ impl<'a> Follower<'a> {
         status_ticker.reset();
         // The watch does not replay earlier attempts, so they are fetched separately. `synced` records that
         // this has been done.
-        let (mut synced, mut finished) = (false, false);
+        let mut synced = false;
+        let mut finished = false;
         while !(self.reading.is_empty() && self.queue.is_empty() && (finished || self.single_task_finished()))
         {
             tokio::select! {

@@ -100,7 +100,8 @@ impl Printer {
     }
 
     fn json(&mut self, piece: &LogItem) -> Result<(), Failure> {
-        let (task, index) = (&self.task, self.index);
+        let task = &self.task;
+        let index = self.index;
         if let Some(found) = self.decoder.text(piece) {
             let (attempt, written_ms) = match piece {
                 LogItem::Data { attempt, written_ms, .. } => (Some(*attempt), *written_ms),
@@ -197,7 +198,8 @@ mod tests {
     fn line_is_stamped_with_time_of_first_byte() {
         let mut lines = LineBuffer::default();
         let mut take = |written_ms, bytes: &[u8]| {
-            let (stream, bytes) = (LogStream::Stdout, bytes.into());
+            let stream = LogStream::Stdout;
+            let bytes = bytes.into();
             let piece = LogItem::Data { stream, attempt: 1, offset: 0, bytes, written_ms: Some(written_ms) };
             String::from_utf8(lines.push(&piece, false)).unwrap()
         };

@@ -80,9 +80,12 @@ async fn follow(
         .instances()
         .map(|instance| (instance.run.clone(), instance.attempt.unwrap_or(1).saturating_sub(1)));
     let mut opened: BTreeMap<String, u32> = finished.chain(earlier).collect();
-    let (mut streams, mut ticker) = (FuturesUnordered::new(), tokio::time::interval(POLL_INTERVAL));
+    let mut streams = FuturesUnordered::new();
+    let mut ticker = tokio::time::interval(POLL_INTERVAL);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut is_first_pass, mut is_stopped, mut unreadable) = (true, false, 0);
+    let mut is_first_pass = true;
+    let mut is_stopped = false;
+    let mut unreadable = 0;
     loop {
         if selection.index.is_none() && selection.service.desired as usize > STREAMS_MAX {
             return Err(Failure::usage(format!("cannot follow more than {STREAMS_MAX} instances"))
@@ -91,8 +94,8 @@ async fn follow(
         let before = std::mem::take(&mut opened);
         let known = selection.service.history.iter().chain(&selection.service.instances);
         for instance in known.filter(|instance| selection.includes(instance)) {
-            let (done, latest) =
-                (before.get(&instance.run).copied().unwrap_or(0), instance.attempt.unwrap_or(0));
+            let done = before.get(&instance.run).copied().unwrap_or(0);
+            let latest = instance.attempt.unwrap_or(0);
             opened.insert(instance.run.clone(), done.max(latest));
             for previous in done..latest {
                 let (printer, query) = reader(session, selection, logs, instance);

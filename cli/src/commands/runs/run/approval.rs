@@ -56,8 +56,8 @@ impl Decide {
             (client.reject(&run.id, decision, self.key).await?, "rejected")
         };
         let view = run.approvals.iter().find(|view| view.task == task && view.index == index);
-        let (name, short) =
-            (task_name(&task, index, view.map_or("", |view| &view.value)), labels::short_id(&id));
+        let name = task_name(&task, index, view.map_or("", |view| &view.value));
+        let short = labels::short_id(&id);
         session.output.info(&format!("{name}: {status}; to wait for the run: berth run wait {short}"));
         session.output.data(
             || format!("{id}\n"),

@@ -38,7 +38,8 @@ pub(crate) struct Cancel {
 impl Cancel {
     pub(crate) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         let runs = if self.selector.is_some() {
-            let (tenant, selector) = (Some(self.runs.tenant().to_owned()), self.selector.clone());
+            let tenant = Some(self.runs.tenant().to_owned());
+            let selector = self.selector.clone();
             // The newest come first, so a queued run is cancelled before an older one makes room for it.
             client
                 .runs(RunFilter { tenant, selector, active_only: true, ..RunFilter::default() })
@@ -165,7 +166,8 @@ impl Retry {
 
     pub(crate) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         let runs = self.runs.find(client).await?;
-        let (mut ids, mut failures) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut failures = Vec::new();
         super::check_key(&runs, self.key)?;
         for run in &runs {
             match Box::pin(self.retry(client, &run.id)).await {

@@ -107,7 +107,8 @@ impl Files {
                 if download.links > 0 {
                     session.output.warn(&format!("skipped {} symlinks", download.links));
                 }
-                let (files, to) = (download.files, download.to.display().to_string());
+                let files = download.files;
+                let to = download.to.display().to_string();
                 let text = format!("{files} files copied to {}\n", berth_spec::escape(&to));
                 session.output.data(|| text, || json!({ "files": files, "to": to }))?;
             }

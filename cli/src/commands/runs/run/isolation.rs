@@ -14,8 +14,8 @@ const TASKS_MAX: usize = 10;
 
 /// Warns about isolation features missing on the nodes of the run's first tasks. Request errors are ignored.
 pub(super) async fn warn_if_reduced(session: &Session, client: &Client, run: &RunView) {
-    let (mut tasks, mut nodes) =
-        (client.tasks(&run.id, TaskFilter::default()).take(TASKS_MAX), BTreeSet::new());
+    let mut tasks = client.tasks(&run.id, TaskFilter::default()).take(TASKS_MAX);
+    let mut nodes = BTreeSet::new();
     while let Some(Ok(mut task)) = tasks.next().await {
         nodes.extend(task.attempts.pop().map(|attempt| attempt.node));
     }
@@ -35,7 +35,8 @@ pub(super) async fn warn_if_reduced(session: &Session, client: &Client, run: &Ru
     }
     let Ok(Some(spec)) = client.run_spec(&run.id).await else { return };
     for (node, status) in degraded {
-        let (executor, detail) = (labels::executor(status.kind()), &status.detail);
+        let executor = labels::executor(status.kind());
+        let detail = &status.detail;
         if spec.tasks.iter().any(|task| task.executor().is_some_and(|kind| kind.as_str() == executor)) {
             session
                 .output

@@ -147,7 +147,8 @@ async fn find_run_or_job(client: &Client, reference: &str, tenant: &str) -> Resu
     };
     let (tenant, name) = split_qualified(reference, tenant);
     // Look up the latest run by listing runs, which also works for deleted jobs.
-    let (owner, job) = (Some(tenant.to_owned()), Some(name.to_owned()));
+    let owner = Some(tenant.to_owned());
+    let job = Some(name.to_owned());
     let runs = client.runs(RunFilter { tenant: owner, job, ..RunFilter::default() });
     let latest: Option<RunView> = match runs.take(1).try_collect::<Vec<_>>().await {
         Ok(mut runs) => runs.pop(),

@@ -76,7 +76,8 @@ fn to_chunks<T>(value: Vec<T>) -> Vec<Vec<T>> {
 /// only the type `PRELOGIN` there, so this changes their type.
 async fn relay(mut client: TcpStream, mock: SocketAddr) -> io::Result<()> {
     let mut mock = TcpStream::connect(mock).await?;
-    let ((mut requests, mut to_client), (responses, mut to_mock)) = (client.split(), mock.split());
+    let (mut requests, mut to_client) = client.split();
+    let (responses, mut to_mock) = mock.split();
     let respond = async {
         let mut responses = BufReader::new(responses);
         // The first response precedes the handshake, and TLS records follow it.
@@ -105,7 +106,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         (None, Some([certificate, key])) => {
             let identity = create_test_identity(&fs::read(certificate)?, &fs::read(key)?)?;
             let server = MockTdsServer::new_with_tls("127.0.0.1:0", Some(identity)).await?;
-            let (listener, mock) = (TcpListener::bind(&address).await?, server.local_addr());
+            let listener = TcpListener::bind(&address).await?;
+            let mock = server.local_addr();
             tokio::spawn(async move {
                 while let Ok((client, _)) = listener.accept().await {
                     tokio::spawn(relay(client, mock));

@@ -101,7 +101,8 @@ impl Plan {
         }
         let terminals = Path::new("/dev/pts");
         self.dir(terminals)?;
-        let (at, flags) = (self.staged_path(terminals)?, MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC);
+        let at = self.staged_path(terminals)?;
+        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
         let options = c"newinstance,ptmxmode=0666,mode=0620";
         self.root.devices.push(MountOp::Mount { kind: c"devpts", at, flags, options });
         Ok(())

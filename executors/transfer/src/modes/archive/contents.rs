@@ -93,14 +93,16 @@ impl Contents {
         attributes: Attributes,
         from: &mut dyn Read,
     ) -> Result<u64, Error> {
-        let (offset, mut hasher) = (self.data_size, blake3::Hasher::new());
+        let offset = self.data_size;
+        let mut hasher = blake3::Hasher::new();
         while let count @ 1.. = from.read(&mut self.buffer).map_err(corrupt)? {
             self.charge(count as u64)?;
             hasher.update(&self.buffer[..count]);
             self.data.write_all(&self.buffer[..count]).map_err(|error| temp_error(&error))?;
             self.data_size += count as u64;
         }
-        let (size, mut digest) = (self.data_size - offset, [0; 16]);
+        let size = self.data_size - offset;
+        let mut digest = [0; 16];
         hasher.finalize_xof().fill(&mut digest);
         self.add(name, attributes, Content::File { offset, size, digest })?;
         Ok(size)
@@ -114,7 +116,8 @@ impl Contents {
         else {
             return Err(entry_error(name, "is a hard link to a file that is not in the archive"));
         };
-        let (content, attributes) = (content.clone(), *attributes);
+        let content = content.clone();
+        let attributes = *attributes;
         if let Content::File { size, .. } = content {
             self.charge(size)?;
         }

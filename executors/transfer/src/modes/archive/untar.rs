@@ -37,7 +37,8 @@ pub(super) fn read(mut from: impl Read, contents: &mut Contents) -> Result<(), E
         budget.set(MAX_HEADER_BYTES);
     }
     // Read to the end, where a compressed stream has its checksum.
-    let (mut rest, mut block) = (from.take(contents.bytes_left), [0; BLOCK_SIZE]);
+    let mut rest = from.take(contents.bytes_left);
+    let mut block = [0; BLOCK_SIZE];
     while let count @ 1.. = rest.read(&mut block).map_err(corrupt)? {
         if block[..count].iter().any(|byte| *byte != 0) {
             return Err(rejected(
@@ -72,7 +73,8 @@ fn add(
     budget: &Cell<u64>,
     contents: &mut Contents,
 ) -> Result<(), Error> {
-    let (entry_type, name) = (entry.header().entry_type(), entry.path_bytes().into_owned());
+    let entry_type = entry.header().entry_type();
+    let name = entry.path_bytes().into_owned();
     let pax =
         Pax::of(entry).ok_or_else(|| entry_error(&name, "has an extended header that cannot be parsed"))?;
     // The size of the content is limited when it is stored.
@@ -227,7 +229,9 @@ impl<R: Read> Read for Sparse<R> {
 /// Reads the map that precedes the data in version 1.0: the number of regions and then their offsets and
 /// lengths, one per line, padded to whole blocks.
 fn read_map(from: &mut impl Read) -> Option<Vec<u64>> {
-    let (mut numbers, mut number, mut block) = (Vec::new(), 0_u64, [0; BLOCK_SIZE]);
+    let mut numbers = Vec::new();
+    let mut number = 0_u64;
+    let mut block = [0; BLOCK_SIZE];
     for _ in 0..MAX_HEADER_BYTES / BLOCK_SIZE as u64 {
         from.read_exact(&mut block).ok()?;
         for byte in block {

@@ -128,7 +128,8 @@ impl Tree<'_> {
     fn tar<W: Write>(mut self, to: W) -> io::Result<W> {
         let mut archive = tar::Builder::new(to);
         while let Some(entry) = self.next()? {
-            let (mut header, name) = (tar::Header::new_gnu(), path(entry.path_bytes()));
+            let mut header = tar::Header::new_gnu();
+            let name = path(entry.path_bytes());
             header.set_size(entry.size);
             header.set_mode(entry.mode.unwrap_or(DEFAULT_MODE));
             header.set_mtime(self.seconds(&entry, i64::MAX).unsigned_abs());
@@ -209,7 +210,8 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         fs::write(home.path().join("a"), "text").unwrap();
         for name in ["a.tar", "a.tgz", "a.tar.bz2", "a.tar.zst", "a.gz"] {
-            let (format, report) = (ArchiveFormat::of(name).unwrap(), Report::default());
+            let format = ArchiveFormat::of(name).unwrap();
+            let report = Report::default();
             let [first, second] = [(); 2].map(|()| {
                 let mut bytes = io::Cursor::new(Vec::new());
                 format.write(home.path(), &mut bytes, &report).unwrap();

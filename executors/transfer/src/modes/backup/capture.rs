@@ -134,7 +134,8 @@ impl<'a> Capture<'a> {
             let (jobs, error) = jobs.map_or_else(|error| (None, Some(error)), |jobs| (Some(jobs), None));
             jobs.into_iter().flatten().map(Ok).chain(error.map(Err))
         });
-        let (mut tally, mut current) = (Tally::default(), Reading::default());
+        let mut tally = Tally::default();
+        let mut current = Reading::default();
         let consume = |output| match output {
             Output::Known { record, is_new } => self.write(*record, is_new, writer, &mut tally),
             Output::Read { file, number, reading } => {
@@ -286,7 +287,8 @@ impl<'a> Capture<'a> {
     /// Stores whichever content a file has now, if one read covers it, and updates the size. This succeeds for
     /// a file that is rewritten faster than it can be listed and opened.
     fn read_at_once(&self, file: &mut Entry) -> Result<Reading, Error> {
-        let (mut buffer, mut reading) = (buffer_of(PIECE_SIZE), Reading::default());
+        let mut buffer = buffer_of(PIECE_SIZE);
+        let mut reading = Reading::default();
         reading.drift = match self.source.read_current(file, 0, &mut buffer) {
             Ok(Some(current)) if current.length < PIECE_SIZE => {
                 file.size = current.length;

@@ -187,7 +187,8 @@ pub(super) fn expired<'a>(generations: &'a [Generation], retain: u64, own: &str)
     let is_shared = find_foreign(generations, &own.trailer.source).is_some();
     let has_own_source =
         |it: &Generation| if it.is_damaged { !is_shared } else { it.trailer.source == own.trailer.source };
-    let (mut kept_runs, mut expired) = (HashSet::new(), Vec::new());
+    let mut kept_runs = HashSet::new();
+    let mut expired = Vec::new();
     // Once enough complete generations exist, nothing older than the last of them is of use.
     let mut horizon = 0;
     for complete in [true, false] {

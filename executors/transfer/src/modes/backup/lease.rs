@@ -84,7 +84,8 @@ impl Lease {
     }
 
     fn renew(&self) -> Result<(), Error> {
-        let (now, heartbeat) = (Timestamp::now(), format!("{}{HEARTBEAT_SUFFIX}", self.name));
+        let now = Timestamp::now();
+        let heartbeat = format!("{}{HEARTBEAT_SUFFIX}", self.name);
         let existing = self.files()?.into_iter().find(|file| file.path == heartbeat);
         self.directory.touch(&heartbeat, existing.as_ref())?;
         self.ensure_unbroken()?;

@@ -22,7 +22,8 @@ pub(super) fn select(spec: &TransferSpec, source: &dyn Source, counts: &Counts) 
     listed.next_if(|first| {
         spec.options.allow_empty && matches!(first, Err(Error { kind: Kind::NotFound, .. }))
     });
-    let (mut sorter, mut is_empty) = (Sorter::default(), true);
+    let mut sorter = Sorter::default();
+    let mut is_empty = true;
     for entry in listed {
         let entry = entry?;
         // An object store may have a marker for the listed directory itself.

@@ -131,7 +131,8 @@ fn escape(bytes: &[u8]) -> String {
 
 impl Line {
     fn new(Record { entry, digests }: Record) -> Line {
-        let (mut target, mut note) = (String::new(), String::new());
+        let mut target = String::new();
+        let mut note = String::new();
         let kind = match &entry.kind {
             EntryKind::File => LineKind::File,
             EntryKind::Directory => LineKind::Directory,
@@ -148,7 +149,8 @@ impl Line {
                 LineKind::Unreadable
             }
         };
-        let (path, mtime_ns) = (escape(entry.path_bytes()), entry.modified.map(Timestamp::as_nanosecond));
+        let path = escape(entry.path_bytes());
+        let mtime_ns = entry.modified.map(Timestamp::as_nanosecond);
         let Entry { size, mode, owner, version, properties, .. } = entry;
         Line { kind, path, size, pieces: digests, target, note, mode, owner, mtime_ns, version, properties }
     }
@@ -252,7 +254,9 @@ impl Manifest {
         let (trailer, trailer_len) =
             Trailer::parse(&buffer).ok_or_else(|| damaged(name, "it has no trailer"))?;
         let (dir, mut file) = create().map_err(temp_error)?;
-        let (mut digest, mut offset, length) = (Context::new(&SHA256), 0, size - trailer_len);
+        let mut digest = Context::new(&SHA256);
+        let mut offset = 0;
+        let length = size - trailer_len;
         while offset < length {
             buffer = buffer_of(PIECE_SIZE.min(length - offset));
             read(offset, &mut buffer)?;
@@ -280,7 +284,8 @@ impl Manifest {
             file.seek(io::SeekFrom::Start(HEADER.len() as u64))?;
             Ok(BufReader::new(file.take(self.length - HEADER.len() as u64)))
         };
-        let (mut state, mut last_path) = (Some(open().map_err(temp_error)), None);
+        let mut state = Some(open().map_err(temp_error));
+        let mut last_path = None;
         std::iter::from_fn(move || {
             let read = state.take()?.and_then(|mut reader| {
                 let record = self.read_record(&mut reader, &mut last_path)?;
@@ -338,7 +343,8 @@ fn damaged(name: &str, cause: impl Display) -> Error {
 }
 
 pub(super) fn temp_error(error: io::Error) -> Error {
-    let (dir, remedy) = (std::env::temp_dir(), "set TMPDIR to a directory with free space");
+    let dir = std::env::temp_dir();
+    let remedy = "set TMPDIR to a directory with free space";
     Error::new(Kind::Disk, format!("cannot use a temporary file in {}: {error}; {remedy}", dir.display()))
 }
 

@@ -116,7 +116,8 @@ pub(super) struct Pieces {
 impl Pieces {
     pub(super) fn list(directory: Directory) -> Result<Pieces, Error> {
         let mut entries = BufWriter::new(tempfile::tempfile().map_err(temp_error)?);
-        let (mut slots, mut entry_offset) = (Vec::new(), 0);
+        let mut slots = Vec::new();
+        let mut entry_offset = 0;
         for file in directory.files() {
             let file = file?;
             let Some(digest) = Digest::from_path(&file.path) else { continue };
@@ -174,7 +175,8 @@ impl Pieces {
     }
 
     fn upload(&self, piece: Piece, bytes: &[u8]) -> Result<(), Error> {
-        let (path, mut existing) = (piece.digest.path(), self.listed(piece.digest)?);
+        let path = piece.digest.path();
+        let mut existing = self.listed(piece.digest)?;
         let mut failure =
             Error::new(Kind::Conflict, format!("cannot write objects/{path}: it keeps changing"));
         for _ in 0..MAX_ATTEMPTS {

@@ -209,7 +209,9 @@ impl Directory {
         bytes: &[u8],
         existing: Option<&Entry>,
     ) -> Result<WriteOutcome, Error> {
-        let (size, version, modified) = (bytes.len() as u64, self.writer.clone(), Some(Timestamp::now()));
+        let size = bytes.len() as u64;
+        let version = self.writer.clone();
+        let modified = Some(Timestamp::now());
         self.ends.sink.put(&Entry { size, version, modified, ..Entry::at(path.into()) }, bytes, existing)
     }
 

@@ -70,7 +70,8 @@ impl Snapshot {
         if !Store::of(&spec.to).is_some_and(Store::has_files) {
             return Ok(());
         }
-        let (filter, sink) = (Filter::new(&spec.options)?, location::open(spec)?.sink);
+        let filter = Filter::new(&spec.options)?;
+        let sink = location::open(spec)?.sink;
         let mut cursor = Cursor::new(Some(&self.manifest));
         let mut losses = ["owner", "mode", "modification time"].map(Loss::new);
         for found in sort::sorted(sink.list(filter.prune()))? {
@@ -156,7 +157,8 @@ impl Source for Snapshot {
     fn read(&self, file: &Entry, mut offset: u64, mut buffer: &mut [u8]) -> Result<Option<()>, Error> {
         let failed = |error: Error| match error.kind {
             Kind::Rejected => {
-                let (path, name) = (&file.path, self.name());
+                let path = &file.path;
+                let name = self.name();
                 Error::new(Kind::Rejected, format!("cannot restore {path}: {error} (generation {name})"))
             }
             _ => error,

@@ -57,7 +57,8 @@ pub(super) fn check_objects(
     pieces: &Pieces,
     depth: Depth,
 ) -> Result<Faults, Error> {
-    let (mut faults, mut is_seen) = (Faults::default(), vec![false; pieces.count()]);
+    let mut faults = Faults::default();
+    let mut is_seen = vec![false; pieces.count()];
     let rate_limiter = RateLimiter::new(spec.options.rate);
     let mut needs_check = |piece: &Piece| match pieces.index_of(piece.digest) {
         Some(index) if pieces.contains(*piece) => {
@@ -96,7 +97,8 @@ pub(super) fn compare_source(
     selection: Selection,
     manifest: &Manifest,
 ) -> Result<Rejections, Error> {
-    let (mut cursor, mut differences) = (Cursor::new(Some(manifest)), Rejections::default());
+    let mut cursor = Cursor::new(Some(manifest));
+    let mut differences = Rejections::default();
     let rate_limiter = RateLimiter::new(spec.options.rate);
     let pairs = selection.map(|entry| entry.and_then(|entry| Ok((cursor.seek(&entry)?, entry))));
     let compare = |(record, entry): (Option<Record>, Entry)| {

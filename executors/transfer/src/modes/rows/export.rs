@@ -33,7 +33,8 @@ pub(super) fn to_file(
     let dir = temp_dir()?;
     let path = dir.path().join(file_name(spec, format.extension()));
     let mut file = BufWriter::new(File::create(&path).map_err(temp_error)?);
-    let (columns, mut records) = (source.columns().to_vec(), 0);
+    let columns = source.columns().to_vec();
+    let mut records = 0;
     source.with_text(|from| {
         let counter = RecordCounter { from, records: &mut records, is_quoted: false };
         let text = format::export(spec, format, &columns, BufReader::with_capacity(BUFFER_SIZE, counter))?;

@@ -59,7 +59,8 @@ impl LookupTable {
             let missing = || failed(error::Kind::Invalid, &format!("it has no column `{name}`"));
             columns.iter().position(|column| column.name == *name).ok_or_else(missing)
         };
-        let (by, take) = (find(by)?, take.iter().map(find).collect::<Result<Vec<usize>, Error>>()?);
+        let by = find(by)?;
+        let take = take.iter().map(find).collect::<Result<Vec<usize>, Error>>()?;
         // As in an SQL join, plain text takes the type of the other side.
         if !matches!(columns[by].kind, Kind::Text(_)) {
             self.key = columns[by].clone();
@@ -104,7 +105,8 @@ impl LookupTable {
     }
 
     pub(super) fn report(&self, report: &Report) {
-        let (count, Lookup { location, by, .. }) = (self.unmatched.get(), &self.lookup);
+        let count = self.unmatched.get();
+        let Lookup { location, by, .. } = &self.lookup;
         let reason = format!("`{by}` has no match in {location}, so the looked-up values are NULL");
         report.altered_many(count, format_args!("{count} rows"), reason);
     }

@@ -39,7 +39,8 @@ pub(super) fn is_source(spec: &TransferSpec) -> bool {
 
 /// Downloads the source's files, and opens them as one table. `expected` are the destination's columns.
 pub(super) fn open(spec: &TransferSpec, expected: &[Column]) -> Result<Box<dyn Table>, Error> {
-    let (source, dir) = (location::source(spec)?, export::temp_dir()?);
+    let source = location::source(spec)?;
+    let dir = export::temp_dir()?;
     let entries = file::list_files(spec, &*source)?;
     refuse_table_formats(spec, &entries)?;
     let mut meter = Meter::new(Some(entries.iter().map(|entry| entry.size).sum()), spec.options.rate);

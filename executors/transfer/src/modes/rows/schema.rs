@@ -82,7 +82,9 @@ fn ensure_separate(spec: &TransferSpec, from: &mut dyn SqlTable, to: &mut dyn Sq
 
 /// Returns the sorted names of the selected tables, and reports the other selected objects.
 fn table_names(spec: &TransferSpec, from: &mut dyn SqlTable) -> Result<Vec<String>, Error> {
-    let (filter, mut objects, mut names) = (Filter::new(&spec.options)?, from.objects()?, Vec::new());
+    let filter = Filter::new(&spec.options)?;
+    let mut objects = from.objects()?;
+    let mut names = Vec::new();
     objects.retain(|object| filter.matches_path(&object.name) && !table::is_internal(&object.name));
     objects.sort();
     for Object { name, kind } in objects {
@@ -122,7 +124,8 @@ fn with_table<T>(
         settings.iter().filter_map(own).collect()
     }
     let location = |schema: &str| format!("{}{table}", schema.trim_end_matches('*'));
-    let (casts, types) = (select(table, &spec.options.casts), select(table, &spec.options.types));
+    let casts = select(table, &spec.options.casts);
+    let types = select(table, &spec.options.types);
     let own = TransferSpec {
         from: location(&spec.from),
         to: location(&spec.to),
@@ -247,7 +250,8 @@ fn load_tables(
     started: Clock,
     to: &mut dyn SqlTable,
 ) -> Result<Summary, Error> {
-    let (mut rows, mut total) = (0, Summary::default());
+    let mut rows = 0;
+    let mut total = Summary::default();
     for name in names {
         sql(&mut *from)?.switch_to(name)?;
         to.switch_to(name)?;

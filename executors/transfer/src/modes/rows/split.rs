@@ -43,7 +43,8 @@ pub(crate) fn run(spec: &TransferSpec) -> Result<Summary, Error> {
     // The report goes through the receipt, because any task or attempt may be the one that publishes.
     let options = Options { rate: spec.options.shard_rate(), ..spec.options.clone() };
     let own = TransferSpec { report: Report::new(options.exact), options, ..spec.clone() };
-    let (identity, mut store) = (Identity::new(&own)?, PlanStore::new(table));
+    let identity = Identity::new(&own)?;
+    let mut store = PlanStore::new(table);
     replace_earlier_attempts(&identity, store.table)?;
     let joined = store.lock_when(|store| join(&own, &identity, store))?;
     store.unlock()?;
@@ -60,7 +61,8 @@ pub(crate) fn run(spec: &TransferSpec) -> Result<Summary, Error> {
     }
     let Receipt { rows, bytes, data_version, report } = receipt;
     spec.report.include("", &report);
-    let (copied, is_verified) = (u64::from(rows > 0), data_version.is_some());
+    let copied = u64::from(rows > 0);
+    let is_verified = data_version.is_some();
     Ok(Summary { files: 1, bytes, copied, rows: Some(rows), is_verified, data_version, ..summary })
 }
 
@@ -161,7 +163,8 @@ fn start<'a>(
         let count = spec.options.splits.unwrap_or(tasks.saturating_mul(SPLITS_PER_TASK).min(MAX_SPLITS));
         let table = load.source.splittable()?;
         let splits = table.plan(count)?.map_or(vec![None], |splits| splits.into_iter().map(Some).collect());
-        let (owner, time) = (identity.owner.clone(), format!("{:.0}", Timestamp::now()));
+        let owner = identity.owner.clone();
+        let time = format!("{:.0}", Timestamp::now());
         let plan = Plan {
             owner,
             layout,

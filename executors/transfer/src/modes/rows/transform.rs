@@ -86,7 +86,8 @@ impl<'a> Transformer<'a> {
     /// Returns an error if the spec names a column that does not exist, or the output has a name twice.
     pub(super) fn new(spec: &'a TransferSpec, source: &[Column]) -> Result<Transformer<'a>, Error> {
         let transforms = &spec.options.transforms;
-        let (mut columns, mut lookups) = (source.to_vec(), Vec::new());
+        let mut columns = source.to_vec();
+        let mut lookups = Vec::new();
         let mut extracted = Vec::new();
         for (name, _) in &transforms.extract {
             let index = position(&columns, name)?;
@@ -356,7 +357,8 @@ mod tests {
         fs::write(&regions, "region,country\n1,NL\n").unwrap();
         // Test case 2 of RFC 4231.
         fs::write(dir.path().join(MASK_KEY_FILE), "Jefe\n").unwrap();
-        let (mail, hash) = ("what do ya want for nothing?", "5bdcc146bf60754e6a042426089575c7");
+        let mail = "what do ya want for nothing?";
+        let hash = "5bdcc146bf60754e6a042426089575c7";
         let settings = [
             ("lookup", regions.to_str().unwrap()),
             ("by", "region"),

@@ -134,7 +134,8 @@ pub(super) fn compare_export(
     source: &mut RowSource<'_>,
     mut file: ExportedRows<'_>,
 ) -> Result<Difference, Error> {
-    let (indexes, mut digests) = (file.indexes(), Digests::new()?);
+    let indexes = file.indexes();
+    let mut digests = Digests::new()?;
     let columns: Vec<_> = indexes.iter().map(|index| source.columns().get(*index).cloned()).collect();
     source.with_rows(RejectedRows::default(), |next| {
         while let Some(row) = next()? {
@@ -165,7 +166,8 @@ fn read_digests(
         |to| table.export(&Export::default(), to),
         |from| {
             let mut meter = stream::Meter::new(None, 0);
-            let (mut from, mut sum) = (Reader::new(meter.reader(from)), DigestSum::default());
+            let mut from = Reader::new(meter.reader(from));
+            let mut sum = DigestSum::default();
             let names = from.read_header().map_err(Error::from_read)?;
             let indexes: Vec<Option<usize>> = columns
                 .iter()
@@ -221,7 +223,8 @@ impl Digests {
     fn count(self) -> io::Result<Difference> {
         let mut difference = Difference::default();
         for partition in self.partitions {
-            let (mut file, mut bytes) = (partition.into_inner()?, Vec::new());
+            let mut file = partition.into_inner()?;
+            let mut bytes = Vec::new();
             file.rewind()?;
             file.read_to_end(&mut bytes)?;
             let (entries, _) = bytes.as_chunks_mut::<16>();

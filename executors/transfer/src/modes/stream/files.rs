@@ -63,7 +63,8 @@ impl Directory {
                 spec.to
             ))
         })?;
-        let (stem, extension) = (name[..dot].to_owned(), name[dot..].to_owned());
+        let stem = name[..dot].to_owned();
+        let extension = name[dot..].to_owned();
         let mut directory = Directory { location, stem, extension, newest: None, is_unfinished: false };
         directory.find_newest(spec)?;
         Ok(directory)
@@ -128,7 +129,9 @@ impl Directory {
 
     /// Creates a position file, unless another transfer has created it for other records.
     fn claim(&self, spec: &TransferSpec, number: u64, batch: &Batch) -> Result<(), Error> {
-        let (source, start, end) = (spec.from.clone(), batch.start.clone(), batch.end().to_owned());
+        let source = spec.from.clone();
+        let start = batch.start.clone();
+        let end = batch.end().to_owned();
         let claim = Claim {
             source,
             start,

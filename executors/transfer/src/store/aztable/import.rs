@@ -55,7 +55,8 @@ impl Key {
     }
 
     fn hash(&self, row: &Row) -> u128 {
-        let ((partition, name), mut hash) = (self.of(row), [0; 16]);
+        let (partition, name) = self.of(row);
+        let mut hash = [0; 16];
         // A key cannot contain a slash.
         blake3::Hasher::new().update(format!("{partition}/{name}").as_bytes()).finalize_xof().fill(&mut hash);
         u128::from_le_bytes(hash)
@@ -163,7 +164,9 @@ impl<'a> Load<'a> {
 
     /// Writes rows, and returns the number that the service accepted.
     fn put(&mut self, rows: Vec<Row>, rejected: &mut RejectedRows) -> Result<u64, Error> {
-        let (key, action, mut count) = (self.key, Action::Put(&self.writer), rows.len() as u64);
+        let key = self.key;
+        let action = Action::Put(&self.writer);
+        let mut count = rows.len() as u64;
         for batch in self.table.send_all(&batches(rows, key), key, action)? {
             let mut put = |rows: &[Row]| {
                 let sent = self.table.send(rows, key, action);
@@ -179,7 +182,8 @@ impl<'a> Load<'a> {
 
     /// Deletes the entities that this import has not written.
     fn delete_others(&self) -> Result<(), Error> {
-        let (table, key) = (self.table, Key { partition: 0, row: 1 });
+        let table = self.table;
+        let key = Key { partition: 0, row: 1 };
         let text = |entity: &Entity<'_>, name| serde_json::from_str::<String>(entity.get(name)?.get()).ok();
         let delete = |entities: &[Entity<'_>]| {
             let rows = entities.iter().map(|entity| vec![text(entity, PARTITION), text(entity, ROW)]);
@@ -198,7 +202,9 @@ fn batches(rows: Vec<Row>, key: Key) -> Vec<Vec<Row>> {
         let (partition, name) = key.of(&row);
         sorted.insert((partition.to_owned(), name.to_owned()), row);
     }
-    let (mut batches, mut last, mut length): (Vec<Vec<Row>>, _, _) = (Vec::new(), None, 0);
+    let mut batches: Vec<Vec<Row>> = Vec::new();
+    let mut last = None;
+    let mut length = 0;
     for ((partition, _), row) in sorted {
         let size = row.iter().flatten().map(String::len).sum::<usize>();
         match batches.last_mut() {

@@ -25,7 +25,8 @@ pub(super) fn page(body: &[u8]) -> Option<Page> {
 }
 
 fn listed(blob: Node<'_, '_>) -> Option<Entry> {
-    let (name, fields) = (child(blob, "Name")?, child(blob, "Properties")?);
+    let name = child(blob, "Name")?;
+    let fields = child(blob, "Properties")?;
     let mut entry = match name.attribute("Encoded") {
         Some("true") => decode_name(name.text()?),
         _ => Entry::at(name.text()?.into()),
@@ -41,7 +42,8 @@ fn listed(blob: Node<'_, '_>) -> Option<Entry> {
         ..Properties::default()
     };
     for item in child(blob, "Metadata").iter().flat_map(Node::children).filter(Node::is_element) {
-        let (name, value) = (item.tag_name().name(), item.text().unwrap_or_default().to_owned());
+        let name = item.tag_name().name();
+        let value = item.text().unwrap_or_default().to_owned();
         if name == "x-ms-invalid-name" {
             entry.properties.unsupported.push(format!("metadata `{value}`"));
         } else if name.strip_prefix(RULES.own_prefix) == Some(ORIGIN) {
@@ -132,7 +134,8 @@ pub(super) fn blocks(body: &[u8]) -> Vec<Block> {
     for (list, is_committed) in [("CommittedBlocks", true), ("UncommittedBlocks", false)] {
         let nodes = children(document.root_element(), list).flat_map(|list| children(list, "Block"));
         blocks.extend(nodes.filter_map(|block| {
-            let (id, size) = (text(block, "Name")?.to_owned(), text(block, "Size")?.parse().ok()?);
+            let id = text(block, "Name")?.to_owned();
+            let size = text(block, "Size")?.parse().ok()?;
             Some(Block { id, size, is_committed })
         }));
     }

@@ -55,7 +55,8 @@ impl Azure {
     /// Returns the location of an entry's blob. If no SAS can be created, its URL works only within the account,
     /// or for a public blob.
     pub(super) fn reference_to(&self, entry: &Entry) -> Result<Reference, Error> {
-        let (account, path) = (&self.api.account, self.blob(entry));
+        let account = &self.api.account;
+        let path = self.blob(entry);
         let url = format!("{}/{}", account.endpoint(), utf8_percent_encode(&path, IN_PATH));
         let validity = MAX_VALIDITY.min(MIN_VALIDITY + Duration::from_secs(entry.size / SLOWEST_COPY));
         let credential = account.access().credential()?;

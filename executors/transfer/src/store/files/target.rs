@@ -167,7 +167,8 @@ impl Target {
         self.modify(|| rustix::fs::symlinkat(target, &self.parent, &partial))?;
         // Owners are kept where that is permitted, and not every file system has times for symlinks.
         if let Some(owner) = source.owner {
-            let (uid, gid) = (Uid::from_raw_unchecked(owner.uid), Gid::from_raw_unchecked(owner.gid));
+            let uid = Uid::from_raw_unchecked(owner.uid);
+            let gid = Gid::from_raw_unchecked(owner.gid);
             let _ =
                 rustix::fs::chownat(&self.parent, &partial, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW);
         }

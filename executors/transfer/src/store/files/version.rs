@@ -25,7 +25,8 @@ const GRANULARITIES_NS: [i128; 7] = [2_000_000_000, 1_000_000_000, 10_000_000, 1
 const CLOCK_TICK: SignedDuration = SignedDuration::from_millis(10);
 
 pub(super) fn of(found: &Metadata) -> String {
-    let (modified, changed) = (mtime_text(found), found.ctime());
+    let modified = mtime_text(found);
+    let changed = found.ctime();
     format!("{modified} {changed}.{} {}", found.ctime_nsec(), found.ino())
 }
 
@@ -86,7 +87,8 @@ pub(super) fn is_copy(existing: &Entry, source: &Entry) -> bool {
 /// Compares times: the copy must have the source's mtime, and must have been written after the source last
 /// changed. Returns `None` if a time is unknown.
 fn times_match(existing: &Entry, source: &Entry) -> Option<bool> {
-    let (modified, written) = (existing.modified?.as_nanosecond(), existing.changed?.as_nanosecond());
+    let modified = existing.modified?.as_nanosecond();
+    let written = existing.changed?.as_nanosecond();
     // The file system set the change time itself, so that time shows its real granularity.
     let step = GRANULARITIES_NS.into_iter().find(|step| written % step == 0 && modified % step == 0)?;
     let expected = source.file_time()?.as_nanosecond();

@@ -109,7 +109,8 @@ impl Bucket {
 
     /// Lists all objects whose names start with `prefix`, for a prefix that has few.
     pub(super) fn list(&self, prefix: &str) -> Result<Vec<Object>, Error> {
-        let (mut objects, mut next) = (Vec::new(), Some(String::new()));
+        let mut objects = Vec::new();
+        let mut next = Some(String::new());
         while let Some(token) = next {
             let page = self.page(prefix, &token)?;
             objects.extend(page.items);
@@ -155,7 +156,8 @@ impl Bucket {
     ) -> Result<Option<Object>, Error> {
         // Content cannot contain its own digest.
         let boundary = blake3::hash(bytes).to_hex();
-        let (description, content_type) = (json!(object), &object.content.content_type);
+        let description = json!(object);
+        let content_type = &object.content.content_type;
         let head = format!(
             "--{boundary}\r\nContent-Type: {JSON}\r\n\r\n{description}\r\n\
              --{boundary}\r\nContent-Type: {content_type}\r\n\r\n"

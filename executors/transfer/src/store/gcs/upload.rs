@@ -76,7 +76,8 @@ impl<'a> Upload<'a> {
 
     fn identify(&self, object: &Object) -> Option<(u32, ChainingValue)> {
         let mut fields = object.name.strip_prefix(&self.source_prefix)?.strip_suffix(NAME_END)?.split('-');
-        let (number, value) = (fields.next()?.parse().ok()?, blake3::Hash::from_hex(fields.next()?).ok()?);
+        let number = fields.next()?.parse().ok()?;
+        let value = blake3::Hash::from_hex(fields.next()?).ok()?;
         let crc32c = u32::from_str_radix(fields.next()?, 16).ok()?;
         (object.checksum() == Some(crc32c)).then_some((number, *value.as_bytes()))
     }
@@ -129,7 +130,8 @@ impl Parts for Upload<'_> {
     }
 
     fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Error> {
-        let (value, crc32c) = (blake3::Hash::from_bytes(value), crc32c::crc32c(bytes));
+        let value = blake3::Hash::from_bytes(value);
+        let crc32c = crc32c::crc32c(bytes);
         let name = format!("{}{number}-{value}-{crc32c:08x}{NAME_END}", self.source_prefix);
         self.store.bucket.insert_temporary(&name, bytes, crc32c)
     }

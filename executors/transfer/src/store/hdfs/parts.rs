@@ -40,7 +40,8 @@ impl<'a> Upload<'a> {
         replaces: bool,
     ) -> Result<Upload<'a>, Error> {
         let path = store.path(source)?;
-        let (dir, prefix) = (parts_dir(&path), format!("{}-{part} ", source.fingerprint()));
+        let dir = parts_dir(&path);
+        let prefix = format!("{}-{part} ", source.fingerprint());
         store.create_dir(&dir, None)?;
         let mut completed = BTreeMap::new();
         for found in store.children(dir.clone())? {
@@ -60,7 +61,8 @@ impl<'a> Upload<'a> {
     }
 
     fn assemble(&self, values: &[ChainingValue]) -> Result<WriteOutcome, Error> {
-        let (client, whole) = (&self.store.client, format!("{}/{}whole", self.dir, self.prefix));
+        let client = &self.store.client;
+        let whole = format!("{}/{}whole", self.dir, self.prefix);
         let parts: Vec<String> =
             (0..).zip(values).map(|(number, value)| self.part_path(number, value)).collect();
         let Some((first, others)) = parts.split_first() else { return Ok(WriteOutcome::Changed) };

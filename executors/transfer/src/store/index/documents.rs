@@ -191,13 +191,16 @@ impl Documents {
         batches: usize,
         mut consume: impl FnMut(&[Vec<Checked>]) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let (mut group, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut group = Vec::new();
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         self.spool.for_each(|mut record, occurrence| {
             let id = id(&self.id_scope, &record, occurrence);
             if self.refused_ids.contains(&id) || check(fields, &id, &mut record, occurrence).is_err() {
                 return Ok(());
             }
-            let (source, has_key) = (record.document.to_string(), record.header.id.is_some());
+            let source = record.document.to_string();
+            let has_key = record.header.id.is_some();
             bytes += source.len();
             batch.push(Checked { origin: record.header.origin, id, has_key, source });
             if batch.len() == MAX_BATCH_DOCUMENTS || bytes >= MAX_BATCH_BYTES {

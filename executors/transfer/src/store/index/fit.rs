@@ -98,7 +98,8 @@ impl<'a> Walk<'a> {
         path: &'a str,
         value: &'a mut Json,
     ) -> Result<(), String> {
-        let (properties, dynamic) = (&object["properties"], inherited.within(object));
+        let properties = &object["properties"];
+        let dynamic = inherited.within(object);
         let (name, rest) = match path.split_once('.') {
             Some((name, rest)) if properties.get(path).is_none() => (name, Some(rest)),
             _ => (path, None),
@@ -281,7 +282,9 @@ mod tests {
 
     #[test]
     fn rejects_coercion_and_counts_rounding() {
-        let (exact, counted, rejected) = (Ok(false), Ok(true), Err(()));
+        let exact = Ok(false);
+        let counted = Ok(true);
+        let rejected = Err(());
         for (field, value, expected) in [
             (json!({ "type": "long" }), "10.00", exact),
             (json!({ "type": "long" }), "10.5", rejected),

@@ -58,7 +58,8 @@ fn with_writer(
         return Err(Error::new(Kind::Rejected, format!("cannot write to {}: {cause}", table.display_name)));
     }
     if let Some(engine) = find_in_catalog(table, NON_TRANSACTIONAL_ENGINE)? {
-        let (name, display_name) = (table.name(), &table.display_name);
+        let name = table.name();
+        let display_name = &table.display_name;
         let why = format!(
             "cannot write to {display_name} atomically: its storage engine {engine} does not support \
              transactions; run `ALTER TABLE {name} ENGINE = InnoDB`"
@@ -191,8 +192,10 @@ impl Merge {
         ))?;
         let (name, names, key) =
             (table.name(), list(columns, |name| name), list(key_of(columns), |name| name));
-        let (staged, in_batch) = (format!("{STAGING_TABLE} AS a"), format!("a.{BATCH_COLUMN} = ?"));
-        let (new, old) = (key_spelling("a", columns), key_spelling("t", columns));
+        let staged = format!("{STAGING_TABLE} AS a");
+        let in_batch = format!("a.{BATCH_COLUMN} = ?");
+        let new = key_spelling("a", columns);
+        let old = key_spelling("t", columns);
         // If the source has the same collation, another spelling of a key is the same row.
         let is_ambiguous = columns
             .iter()
@@ -280,7 +283,8 @@ impl Writer<'_> {
     /// Writes the rows of a staging table as one batch.
     fn copy(&mut self, staging: &str) -> Result<u64, Error> {
         self.batch += 1;
-        let ((insert, batch), names) = (self.insert_into(), list(&self.columns, |name| name));
+        let (insert, batch) = self.insert_into();
+        let names = list(&self.columns, |name| name);
         let count =
             self.insert(&format!("{insert} SELECT {names}{batch} FROM {}", self.table.qualified(staging)))?;
         self.merge.iter().try_for_each(|merge| merge.apply(self.table, self.batch))?;
@@ -290,7 +294,8 @@ impl Writer<'_> {
     fn write(&mut self, rows: &[Row]) -> Result<u64, Error> {
         let (insert, batch) = self.insert_into();
         let prefix = insert + " VALUES ";
-        let (mut text, mut count) = (prefix.clone(), 0);
+        let mut text = prefix.clone();
+        let mut count = 0;
         for row in rows {
             let start = text.len();
             write_values(&self.columns, row, &mut text).map_err(|reason| self.rejection(&reason))?;

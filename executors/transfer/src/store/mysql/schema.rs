@@ -114,7 +114,8 @@ impl Mysql {
         );
         let orphan: Option<Vec<u8>> = self.conn.query_first(query).map_err(|error| self.failed(&error))?;
         let Some(orphan) = orphan else { return Ok(()) };
-        let (name, orphan) = (&key.name, String::from_utf8_lossy(&orphan));
+        let name = &key.name;
+        let orphan = String::from_utf8_lossy(&orphan);
         let cause = format!("{parent} has no row for `{orphan}`; correct the rows, or exclude a table");
         Err(Error::new(Kind::Rejected, format!("{child} would violate its foreign key `{name}`: {cause}")))
     }
@@ -123,7 +124,8 @@ impl Mysql {
 /// Builds an index from its parts. One on an expression has no SQL.
 fn index(parts: &[IndexPart]) -> Option<Index> {
     let (name, kind, ..) = parts.first()?;
-    let (mut columns, mut list) = (Vec::new(), Vec::new());
+    let mut columns = Vec::new();
+    let mut list = Vec::new();
     for (_, _, column, prefix, is_descending) in parts {
         let Some(name) = column.clone() else { continue };
         let column = IndexColumn { name, is_descending: *is_descending };

@@ -137,8 +137,9 @@ impl sql::Session for Session {
     }
 
     fn canceller(&self) -> Box<dyn Fn() + Send> {
-        let (connection, name, id) =
-            (self.connection.clone(), self.display_name.clone(), self.conn.connection_id());
+        let connection = self.connection.clone();
+        let name = self.display_name.clone();
+        let id = self.conn.connection_id();
         Box::new(move || {
             if let Ok((mut conn, _)) = connect(&connection, &name) {
                 let _ = conn.query_drop(format!("KILL QUERY {id}"));
@@ -153,7 +154,8 @@ fn code_of(error: &mysql::Error) -> Option<u16> {
 
 /// Reads all results of a statement. A procedure has one per query, and the last of those counts.
 fn read<P: Protocol>(mut results: QueryResult<'_, '_, '_, P>) -> Result<Executed, mysql::Error> {
-    let (mut changed, mut returned) = (0, None);
+    let mut changed = 0;
+    let mut returned = None;
     while let Some(rows) = results.iter() {
         changed += rows.affected_rows();
         let columns = rows.columns().as_ref().to_vec();
@@ -195,7 +197,8 @@ fn format(value: &Value, column: &Column) -> String {
             format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}{}", fraction(micros))
         }
         Value::Time(is_negative, days, hours, minute, second, micros) => {
-            let (sign, hours) = (if is_negative { "-" } else { "" }, u64::from(days) * 24 + u64::from(hours));
+            let sign = if is_negative { "-" } else { "" };
+            let hours = u64::from(days) * 24 + u64::from(hours);
             format!("{sign}{hours:02}:{minute:02}:{second:02}{}", fraction(micros))
         }
         Value::Int(_) | Value::UInt(_) | Value::Float(_) | Value::Double(_) => value.as_sql(false),

@@ -66,8 +66,10 @@ impl RangeSource for Mysql {
     }
 
     fn value_at(&mut self, column: &Column, range: &Range, offset: u64) -> Result<Option<String>, Error> {
-        let (value, name) = (values::select_expression(column, true), quoted(&column.name));
-        let (table, condition) = (self.name(), condition(column, range));
+        let value = values::select_expression(column, true);
+        let name = quoted(&column.name);
+        let table = self.name();
+        let condition = condition(column, range);
         let query =
             format!("SELECT {value} FROM {table} WHERE {condition} ORDER BY {name} LIMIT 1 OFFSET {offset}");
         let bytes = self.conn.query_first(query).map_err(|error| self.failed(&error))?;

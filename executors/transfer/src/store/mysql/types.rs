@@ -111,7 +111,8 @@ fn labels(arguments: &str) -> Option<Vec<String>> {
     if arguments.contains(['?', '\\']) {
         return None;
     }
-    let (mut labels, mut rest) = (vec![String::new()], arguments.strip_prefix('\'')?);
+    let mut labels = vec![String::new()];
+    let mut rest = arguments.strip_prefix('\'')?;
     loop {
         let (text, after) = rest.split_once('\'')?;
         labels.last_mut()?.push_str(text);

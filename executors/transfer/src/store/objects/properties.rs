@@ -108,7 +108,8 @@ impl PropertyRules {
 
     fn metadata(&self, source: &Entry, losses: &mut Vec<Loss>) -> BTreeMap<String, String> {
         let wanted = &source.properties.metadata;
-        let (mut kept, mut room) = (BTreeMap::new(), self.max_metadata_size - OWN_METADATA_SIZE);
+        let mut kept = BTreeMap::new();
+        let mut room = self.max_metadata_size - OWN_METADATA_SIZE;
         for (name, value) in wanted {
             let valid = (self.metadata_name)(name);
             let is_taken = valid != *name && (wanted.contains_key(&valid) || kept.contains_key(&valid));

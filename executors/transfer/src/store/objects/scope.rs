@@ -52,7 +52,8 @@ impl Scope {
             let file = found.map(|found| found.and_then(|found| self.relative(found)));
             return Box::new(file.map(|file| file.filter(|file| !file.is_dir())).transpose().into_iter());
         }
-        let (mut entries, mut next) = (Vec::<Entry>::new().into_iter(), Some(String::new()));
+        let mut entries = Vec::<Entry>::new().into_iter();
+        let mut next = Some(String::new());
         Box::new(std::iter::from_fn(move || {
             loop {
                 if let Some(entry) = entries.find_map(|entry| self.relative(entry)) {

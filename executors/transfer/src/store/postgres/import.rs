@@ -41,8 +41,8 @@ pub(super) fn import(table: &mut Postgres, rows: &mut Rows<'_>, options: &mut Im
 pub(super) fn import_staged(table: &mut Postgres, names: &[String], options: &Import) -> Result<u64, Error> {
     table.execute("BEGIN")?;
     let merge = prepare(table, options)?;
-    let (target, list) =
-        (if merge.is_some() { STAGING_TABLE } else { &table.name }, name_list(&options.columns));
+    let target = if merge.is_some() { STAGING_TABLE } else { &table.name };
+    let list = name_list(&options.columns);
     let parts: Vec<String> =
         names.iter().map(|name| format!("SELECT {list} FROM {}", table.qualified(name))).collect();
     // In one statement, a row can reference a row of a later split.
@@ -98,7 +98,8 @@ fn delete(table: &mut Postgres, Deletions { columns, keys }: &Deletions) -> Resu
         format!("({})", Vec::from_iter(key.iter().flatten().map(|value| literal(value))).join(", "))
     };
     keys.chunks(Deletions::STATEMENT_KEYS).try_for_each(|keys| {
-        let (names, tuples) = (name_list(columns), Vec::from_iter(keys.iter().map(tuple)).join(", "));
+        let names = name_list(columns);
+        let tuples = Vec::from_iter(keys.iter().map(tuple)).join(", ");
         table.execute(&format!("DELETE FROM {} WHERE ({names}) IN ({tuples})", table.own_rows))
     })
 }
@@ -162,7 +163,8 @@ impl<'a> Writer<'a> {
 /// Moves each of the table's sequences past the values of its column, so that the next default is unused.
 pub(super) fn advance_sequences(table: &mut Postgres) -> Result<(), Error> {
     for row in table.client.query(SEQUENCES, &[&table.name]).map_err(|error| table.failed(&error))? {
-        let (column, sequence): (&str, &str) = (row.get(0), row.get(1));
+        let column: &str = row.get(0);
+        let sequence: &str = row.get(1);
         let (extreme, beyond) = if row.get(2) { ("max", ">") } else { ("min", "<") };
         let statement = format!(
             "SELECT setval({}, used) FROM (SELECT {extreme}({})::bigint AS used FROM {}) AS loaded, {sequence} \

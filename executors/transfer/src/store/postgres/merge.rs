@@ -28,8 +28,10 @@ impl Merge {
             options.destination_columns(&table.columns()?.unwrap_or_default(), &table.display_name)?;
         let (key, others): (Vec<&Column>, Vec<&Column>) =
             columns.iter().partition(|column| column.key_position.is_some());
-        let (name, own_rows) = (table.name.clone(), table.own_rows.clone());
-        let (list, key_list) = (name_list(&columns), name_list(key.iter().copied()));
+        let name = table.name.clone();
+        let own_rows = table.own_rows.clone();
+        let list = name_list(&columns);
+        let key_list = name_list(key.iter().copied());
         let create = |temporary: &str, list: &str| {
             format!(
                 "CREATE TEMPORARY TABLE {temporary} ON COMMIT DROP AS SELECT {list} FROM {name} WITH NO DATA"
@@ -55,7 +57,9 @@ impl Merge {
         let is_ambiguous = key.iter().any(|column| column.kind.is_text() && !ignores_case(column));
         let mut identity = key.clone();
         identity.extend(others.iter().filter(|column| is_identity(column)));
-        let (new, old, staged) = (spelling("a", &identity), spelling("t", &identity), spelling("a", &key));
+        let new = spelling("a", &identity);
+        let old = spelling("t", &identity);
+        let staged = spelling("a", &key);
         let updated = columns.iter().filter(|column| !is_identity(column)).map(|column| quoted(&column.name));
         let set = updated.map(|name| format!("{name} = EXCLUDED.{name}")).collect::<Vec<_>>().join(", ");
         let action = if set.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {set}") };

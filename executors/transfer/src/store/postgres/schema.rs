@@ -74,7 +74,9 @@ impl Postgres {
     }
 
     fn index_statement(&self, index: &Index, is_native: bool) -> String {
-        let (table, name, sql) = (&self.name, quoted(&index.name), &index.sql);
+        let table = &self.name;
+        let name = quoted(&index.name);
+        let sql = &index.sql;
         let unique = if index.is_unique { "UNIQUE " } else { "" };
         if !is_native {
             let columns = index.columns.iter().map(|column| quoted(&column.name) + column.order());

@@ -151,7 +151,8 @@ impl Session {
         values: &[Text<'_>],
     ) -> Result<Executed, postgres::Error> {
         let mut rows = self.client.query_raw(prepared, values)?;
-        let (mut returned, mut last) = (0, None);
+        let mut returned = 0;
+        let mut last = None;
         while let Some(row) = rows.next()? {
             (returned, last) = (returned + 1, Some(row));
         }
@@ -226,7 +227,8 @@ impl sql::Session for Session {
     }
 
     fn canceller(&self) -> Box<dyn Fn() + Send> {
-        let (token, tls) = (self.client.cancel_token(), self.tls.clone());
+        let token = self.client.cancel_token();
+        let tls = self.tls.clone();
         Box::new(move || drop(token.cancel_query(tls.clone())))
     }
 }

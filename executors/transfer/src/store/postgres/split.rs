@@ -35,7 +35,8 @@ impl Splittable for Postgres {
     }
 
     fn checksum(&mut self, columns: &[Column]) -> Result<Option<String>, Error> {
-        let (hash, rows) = (format!("hashtextextended(ROW({})::text, 0)", name_list(columns)), self.rows());
+        let hash = format!("hashtextextended(ROW({})::text, 0)", name_list(columns));
+        let rows = self.rows();
         self.query_text(&format!("SELECT concat(count(*), '/', sum({hash})) FROM {rows}")).map(Some)
     }
 }
@@ -50,7 +51,9 @@ impl RangeSource for Postgres {
     }
 
     fn value_at(&mut self, column: &Column, range: &Range, offset: u64) -> Result<Option<String>, Error> {
-        let (name, table, condition) = (quoted(&column.name), self.relation(), condition(range));
+        let name = quoted(&column.name);
+        let table = self.relation();
+        let condition = condition(range);
         let query = format!(
             "SELECT {name}::text FROM (SELECT {name} FROM {table} WHERE {condition} ORDER BY 1 LIMIT 1 OFFSET {offset}) AS bound"
         );
@@ -68,7 +71,9 @@ impl Postgres {
     }
 
     fn records_of(&self, table: &str, prefix: &str) -> String {
-        let (records, table, prefix) = (self.qualified(CHECKPOINTS_TABLE), literal(table), literal(prefix));
+        let records = self.qualified(CHECKPOINTS_TABLE);
+        let table = literal(table);
+        let prefix = literal(prefix);
         format!("{records} WHERE destination = {table} AND starts_with(name, {prefix})")
     }
 }
@@ -127,7 +132,8 @@ impl Staging for Postgres {
     }
 
     fn create_staging(&mut self, name: &str, columns: &[Column]) -> Result<(), Error> {
-        let (staging, list) = (self.qualified(name), name_list(columns));
+        let staging = self.qualified(name);
+        let list = name_list(columns);
         // Without a replica identity, a publication of all tables would forbid deleting the rows.
         self.execute(&format!(
             "CREATE TABLE IF NOT EXISTS {staging} AS SELECT {list} FROM {} WITH NO DATA; \

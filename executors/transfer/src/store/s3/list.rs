@@ -64,7 +64,8 @@ pub(super) struct Part {
 pub(super) fn parts(body: &[u8]) -> Vec<Part> {
     let Some(document) = xml::parse(body) else { return Vec::new() };
     let part = |part| {
-        let (number, size) = (text(part, "PartNumber")?.parse().ok()?, text(part, "Size")?.parse().ok()?);
+        let number = text(part, "PartNumber")?.parse().ok()?;
+        let size = text(part, "Size")?.parse().ok()?;
         Some(Part { number, size, etag: quoted(text(part, "ETag")?) })
     };
     children(document.root_element(), "Part").filter_map(part).collect()

@@ -119,7 +119,8 @@ impl PartCopy<'_> {
     }
 
     fn copy(&self, index: u32) -> Result<bool, Error> {
-        let (number, offset) = (index + 1, u64::from(index) * self.part_size);
+        let number = index + 1;
+        let offset = u64::from(index) * self.part_size;
         let size = self.part_size.min(self.size - offset);
         if self.upload.part(number).is_some_and(|part| part.size == size) {
             return Ok(true);

@@ -113,7 +113,8 @@ impl Search {
     pub(crate) fn write(&self, bulk: Bulk<'_>, documents: &[Document<'_>]) -> Result<Vec<Outcome>, Error> {
         let mut outcomes = vec![Outcome::Written; documents.len()];
         let mut pending: Vec<usize> = (0..documents.len()).collect();
-        let (mut pause, mut last_progress) = (FIRST_PAUSE, Instant::now());
+        let mut pause = FIRST_PAUSE;
+        let mut last_progress = Instant::now();
         while !pending.is_empty() {
             let batch: Vec<Document<'_>> = pending.iter().map(|at| documents[*at]).collect();
             let mut throttled = None;

@@ -157,7 +157,9 @@ impl<'a> Snapshot<'a> {
         visit: &mut impl FnMut(Hit) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let search = self.search;
-        let (mut pager, mut expected, mut visited) = (Pager::new(&search.service), None, 0);
+        let mut pager = Pager::new(&search.service);
+        let mut expected = None;
+        let mut visited = 0;
         loop {
             request["track_total_hits"] = json!(expected.is_none());
             let Hits { total, hits } = self.fetch(&mut pager, &request)?;

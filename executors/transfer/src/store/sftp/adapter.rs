@@ -26,8 +26,8 @@ const SSH_FXP_EXTENDED: u8 = 200;
 /// Returns the stream that the library uses in place of `server`.
 pub(super) fn adapt(server: impl AsyncRead + AsyncWrite + Send + 'static, runtime: &Handle) -> DuplexStream {
     let (library, client) = tokio::io::duplex(BUFFER_SIZE);
-    let ((requests, to_client), (responses, to_server)) =
-        (tokio::io::split(client), tokio::io::split(server));
+    let (requests, to_client) = tokio::io::split(client);
+    let (responses, to_server) = tokio::io::split(server);
     // When either direction ends, both streams are closed, which fails the library's pending requests.
     runtime.spawn(async {
         tokio::select! {

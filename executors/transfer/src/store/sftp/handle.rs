@@ -44,7 +44,8 @@ impl Session {
     /// Lists a directory in arbitrary order. In names, the library replaces invalid UTF-8 with U+FFFD.
     pub(super) fn read_dir(&self, path: &str) -> Result<Vec<(String, Attributes)>, SftpError> {
         let dir = FileHandle::new(self, self.request(self.client.opendir(path))?);
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         while let Some(page) = unless(StatusCode::Eof, self.request(self.client.readdir(&dir.handle)))? {
             for file in page.files {
                 bytes += size_of::<(String, Attributes)>() + file.filename.len();
@@ -81,7 +82,9 @@ impl<'a> FileHandle<'a> {
 
     /// Fills the buffer. Returns `false` on a premature EOF.
     pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<bool, SftpError> {
-        let (session, chunk, length) = (self.session, self.session.read_chunk, buffer.len());
+        let session = self.session;
+        let chunk = self.session.read_chunk;
+        let length = buffer.len();
         let send = |range: Range<usize>| {
             let length = u32::try_from(range.len()).unwrap_or(u32::MAX);
             (session.send(session.client.read(&self.handle, offset + range.start as u64, length)), range)
@@ -104,7 +107,8 @@ impl<'a> FileHandle<'a> {
     }
 
     pub(super) fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), SftpError> {
-        let (session, chunk) = (self.session, self.session.write_chunk);
+        let session = self.session;
+        let chunk = self.session.write_chunk;
         let mut requests = (offset..)
             .step_by(chunk)
             .zip(bytes.chunks(chunk))
@@ -124,8 +128,10 @@ impl<'a> FileHandle<'a> {
     /// Sets the access and modification times of `times` if the server allows that, flushes the file to disk
     /// and closes it, all in one round trip.
     pub(super) fn finish(mut self, times: Attributes) -> Result<(), SftpError> {
-        let (session, client) = (self.session, &self.session.client);
-        let (atime, mtime) = (Some(times.accessed), Some(times.modified));
+        let session = self.session;
+        let client = &self.session.client;
+        let atime = Some(times.accessed);
+        let mtime = Some(times.modified);
         let attributes = FileAttributes { atime, mtime, ..FileAttributes::empty() };
         let times_set = session.send(client.fsetstat(&self.handle, attributes));
         let synced = session.supports(FSYNC).then(|| session.send(client.fsync(&self.handle)));

@@ -58,10 +58,8 @@ impl<'a> PartialFile<'a> {
         source: &Entry,
         part: u64,
     ) -> Result<PartialFile<'a>, Error> {
-        let (partial_path, manifest_path) = (
-            hidden_sibling(&path, &source.fingerprint(), PARTIAL_SUFFIX),
-            hidden_sibling(&path, "", MANIFEST_SUFFIX),
-        );
+        let partial_path = hidden_sibling(&path, &source.fingerprint(), PARTIAL_SUFFIX);
+        let manifest_path = hidden_sibling(&path, "", MANIFEST_SUFFIX);
         let header = format!("{} {part}", source.fingerprint());
         let opened = store.server.run(|session| {
             let text = read_manifest(session, &manifest_path)?;
@@ -90,7 +88,9 @@ impl<'a> PartialFile<'a> {
             Ok((completed, text.len() as u64))
         })?;
         let (completed, manifest_len) = opened.map_err(|status| store.write_error(&path, &status))?;
-        let (source, unsynced, manifest_len) = (source.clone(), Mutex::default(), Mutex::new(manifest_len));
+        let source = source.clone();
+        let unsynced = Mutex::default();
+        let manifest_len = Mutex::new(manifest_len);
         Ok(PartialFile {
             store,
             path,

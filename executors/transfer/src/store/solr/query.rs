@@ -119,8 +119,11 @@ impl Solr {
         mut visit: impl FnMut(Object) -> Result<(), Error>,
     ) -> Result<bool, Error> {
         let sort = format!("{} asc", schema.unique_key);
-        let (mut pager, mut cursor) = (Pager::new(&self.service), "*".to_owned());
-        let (mut expected, mut visited, mut is_stable) = (None, 0, true);
+        let mut pager = Pager::new(&self.service);
+        let mut cursor = "*".to_owned();
+        let mut expected = None;
+        let mut visited = 0;
+        let mut is_stable = true;
         loop {
             let body = |rows: usize| {
                 let rows = rows.to_string();

@@ -112,7 +112,8 @@ impl Head {
     fn of(response: &Response, body: &Body) -> Head {
         let text = |name| response.header(name).map(str::to_owned);
         let time = |name| Some(rfc2822::parse(response.header(name)?).ok()?.timestamp());
-        let (modified, now) = (time("last-modified"), time("date").unwrap_or_else(Timestamp::now));
+        let modified = time("last-modified");
+        let now = time("date").unwrap_or_else(Timestamp::now);
         let is_old = modified.is_some_and(|modified| now.duration_since(modified) >= STRONG_AGE);
         let validator = match text("etag") {
             Some(etag) => Some(etag).filter(|etag| !etag.starts_with("W/")),
@@ -178,14 +179,16 @@ impl Download {
         if offset < self.position || (offset > self.position && self.head.accepts_ranges) {
             self.body = None;
         }
-        let (mut filled, mut interruptions) = (0, 0);
+        let mut filled = 0;
+        let mut interruptions = 0;
         while filled < buffer.len() {
             let wanted = offset + filled as u64;
             if self.body.is_none() && !self.reopen(client, wanted)? {
                 return Ok(None);
             }
             // Bytes before the wanted offset are read into the same space, and then overwritten.
-            let (free, unwanted) = (&mut buffer[filled..], wanted - self.position);
+            let free = &mut buffer[filled..];
+            let unwanted = wanted - self.position;
             let limit = usize::try_from(unwanted).ok().filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
             let limit = limit.min(free.len());
             match self.receive(&mut free[..limit]) {

@@ -72,7 +72,8 @@ impl Item {
                 text => Some(Item::Value(text.to_owned())),
             };
         };
-        let (mut value, mut chars) = (String::new(), quoted.chars());
+        let mut value = String::new();
+        let mut chars = quoted.chars();
         loop {
             match chars.next()? {
                 '"' => break,

@@ -521,8 +521,8 @@ fn is_same_family(one: &Column, other: &Column) -> bool {
 fn inapplicable_rule(cast: &Cast, column: &Column) -> Option<&'static str> {
     let kind = column.element.unwrap_or(column.kind);
     let is_text = matches!(kind, Kind::Text(_) | Kind::Char(_));
-    let (has_date, has_clock) =
-        (kind.is_time() || kind == Kind::Date, kind.is_time() || matches!(kind, Kind::Time(_)));
+    let has_date = kind.is_time() || kind == Kind::Date;
+    let has_clock = kind.is_time() || matches!(kind, Kind::Time(_));
     let rounds = kind.is_number() || has_clock || kind == Kind::Native;
     let is_exact_number = matches!(kind, Kind::Int(_) | Kind::Decimal(_));
     let truncates = is_exact_number || has_date || has_clock || is_text || kind == Kind::Bytes;

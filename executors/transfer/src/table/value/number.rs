@@ -111,7 +111,8 @@ impl Decimal {
 impl fmt::Display for Decimal {
     /// Formats the number without an exponent or unnecessary zeros.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (sign, digits) = (if self.is_negative { "-" } else { "" }, &self.digits);
+        let sign = if self.is_negative { "-" } else { "" };
+        let digits = &self.digits;
         let zeros = |count: i64| "0".repeat(usize::try_from(count).unwrap_or_default());
         let whole = length(digits) + self.exponent;
         match usize::try_from(whole) {

@@ -142,7 +142,8 @@ pub(super) fn reduce(nanos: i128, unit: i128, excess: Excess) -> i128 {
 }
 
 fn civil(nanos: i128) -> Option<DateTime> {
-    let (seconds, nanos) = (i64::try_from(nanos / SECOND).ok()?, i32::try_from(nanos % SECOND).ok()?);
+    let seconds = i64::try_from(nanos / SECOND).ok()?;
+    let nanos = i32::try_from(nanos % SECOND).ok()?;
     EPOCH.checked_add(SignedDuration::new(seconds, nanos)).ok().filter(|time| time.year() >= 0)
 }
 
@@ -158,8 +159,11 @@ pub(crate) fn format_timestamp(nanos: i128) -> Option<String> {
 }
 
 pub(super) fn format_clock(nanos: i128) -> String {
-    let (sign, seconds) = (if nanos < 0 { "-" } else { "" }, nanos.abs() / SECOND);
-    let (hours, minutes, seconds) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+    let sign = if nanos < 0 { "-" } else { "" };
+    let seconds = nanos.abs() / SECOND;
+    let hours = seconds / 3600;
+    let minutes = seconds / 60 % 60;
+    let seconds = seconds % 60;
     let text = format!("{sign}{hours:02}:{minutes:02}:{seconds:02}.{:09}", nanos.abs() % SECOND);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }

@@ -37,7 +37,8 @@ pub(super) fn poll(poller: &mut Messages, dir: &Path) -> Result<Batch<Vec<Receip
     poller.checkpoint = None;
 
     let mut batch = Batch { events: Vec::new(), state: Vec::new() };
-    let (mut bytes, mut poisoned) = (0, Rejections::default());
+    let mut bytes = 0;
+    let mut poisoned = Rejections::default();
     for _ in 0..REQUESTS_MAX {
         let messages = queue.receive()?;
         let is_drained = messages.is_empty();
@@ -63,7 +64,8 @@ pub(super) fn poll(poller: &mut Messages, dir: &Path) -> Result<Batch<Vec<Receip
         }
         // Report at once, before another request can fail.
         if !poisoned.is_empty() {
-            let (count, examples) = (poisoned.count(), poisoned.examples());
+            let count = poisoned.count();
+            let examples = poisoned.examples();
             return Err(Error::invalid(format!(
                 "moved {count} messages to {location}-poison:\n  {examples}"
             )));

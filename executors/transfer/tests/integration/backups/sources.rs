@@ -27,7 +27,8 @@ fn changing_source_is_stored_as_of_its_listing() -> Result<()> {
 
 #[test]
 fn file_that_is_replaced_all_the_time_is_stored_whole() -> Result<()> {
-    let (workspace, is_done) = (source("printf '<>' > status")?, AtomicBool::new(false));
+    let workspace = source("printf '<>' > status")?;
+    let is_done = AtomicBool::new(false);
     let run = thread::scope(|scope| {
         scope.spawn(|| {
             for length in (0..100).cycle().take_while(|_| !is_done.load(Relaxed)) {

@@ -111,7 +111,8 @@ fn s3_keeps_every_attribute() -> Result<()> {
 #[test]
 fn sftp_keeps_every_attribute() -> Result<()> {
     let Some(sshd) = Sshd::start()? else { return Ok(()) };
-    let (workspace, home) = (source(TREE)?, sshd.home());
+    let workspace = source(TREE)?;
+    let home = sshd.home();
     workspace.connect("host", &sshd.connection()?)?;
     let download = || workspace.sh(&format!("cp -r {}/bk copy", home.display())).map(drop);
     check_location(&workspace, "sftp://host/bk/", download)

@@ -44,10 +44,8 @@ fn tables_are_read_and_merged() -> Result<()> {
 
 /// Compares two tables as the server prints them.
 fn ensure_equal(cassandra: &Cassandra, one: &str, other: &str) -> Result<()> {
-    let (one, other) = (
-        cassandra.cql(&format!("SELECT JSON * FROM {one}"))?,
-        cassandra.cql(&format!("SELECT JSON * FROM {other}"))?,
-    );
+    let one = cassandra.cql(&format!("SELECT JSON * FROM {one}"))?;
+    let other = cassandra.cql(&format!("SELECT JSON * FROM {other}"))?;
     ensure!(one == other && !one.is_empty(), "the tables differ:\n{one}\n{other}");
     Ok(())
 }
@@ -275,7 +273,8 @@ fn connections_are_checked(fixture: &Fixture, cassandra: &Cassandra) -> Result<(
         let run = fixture.workspace.test_connection("other")?;
         anyhow::Ok(if run.code == 0 { "works".to_owned() } else { run.stderr })
     };
-    let (good, ca) = (cassandra.connection(), cassandra.ca.setting());
+    let good = cassandra.connection();
+    let ca = cassandra.ca.setting();
     for (text, expected) in [
         (good.to_owned(), "works"),
         (good.replace(&ca, "tls=require\n"), "works"),

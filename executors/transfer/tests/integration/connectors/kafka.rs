@@ -350,7 +350,8 @@ fn keys_that_have_moved_keep_their_newest_record(fixture: &Fixture, broker: &Bro
 
 fn killed_reads_leave_nothing_missing_or_duplicated(fixture: &Fixture, broker: &Broker) -> Result<()> {
     const STEP: u32 = 200;
-    let (to_table, to_files) = ("to pg://crm/killed\nrows append\nnew_columns ignore", "to $DIR/killed/");
+    let to_table = "to pg://crm/killed\nrows append\nnew_columns ignore";
+    let to_files = "to $DIR/killed/";
     let command = |to: &str| fixture.workspace.command(&format!("from kafka://bus/killed\n{to}\n"));
     // Without a primary key, nothing but the position prevents duplicates.
     fixture.sql("CREATE TABLE killed (n bigint)")?;
@@ -473,7 +474,8 @@ fn authenticates_and_verifies_the_broker(fixture: &Fixture, broker: &Broker) -> 
             .connect("secure", &format!("kind=kafka\nendpoint={endpoint}\n{settings}\n{password}"))?;
         fixture.copy("kafka://secure/private", "pg://crm/private", "rows append")
     };
-    let (ann, bob) = ("account=ann\n", "account=bob\nsasl=scram-sha-512\n");
+    let ann = "account=ann\n";
+    let bob = "account=bob\nsasl=scram-sha-512\n";
     let trusted = broker.ca.setting();
     copy(&format!("{ann}{trusted}"), "secret")?.expect(0, "")?.expect_output("rows", 1)?;
     fixture.workspace.test_connection("secure")?.expect(0, "")?;

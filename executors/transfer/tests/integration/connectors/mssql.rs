@@ -34,7 +34,8 @@ fn connect(workspace: &Workspace, port: u16, settings: &str) -> Result<()> {
 #[test]
 fn verifies_the_server_and_never_falls_back_to_plaintext() -> Result<()> {
     let Some(program) = require_variable("BERTH_TEST_MOCK_MSSQL") else { return Ok(()) };
-    let (workspace, ca) = (Workspace::new()?, PrivateCa::new()?);
+    let workspace = Workspace::new()?;
+    let ca = PrivateCa::new()?;
     let files = ca.write_server_files(workspace.dir())?;
     let secure = start_mock(&program, &workspace, json!({"tls": [files.certificate, files.key]}))?;
     let plain = start_mock(&program, &workspace, json!({}))?;

@@ -32,7 +32,8 @@ fn refusal(code: u32) -> Result<Vec<u8>> {
 
 #[test]
 fn failures_to_connect_name_a_remedy() -> Result<()> {
-    let (workspace, ca) = (Workspace::new()?, PrivateCa::new()?.setting());
+    let workspace = Workspace::new()?;
+    let ca = PrivateCa::new()?.setting();
     let local = |port: u16| format!("127.0.0.1:{port}/sales");
     let web_server = || answer_once(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec());
     for (endpoint, settings, code, text) in [

@@ -35,7 +35,8 @@ fn splits_cover_ids_of_all_types_and_survive_twenty_kills() -> Result<()> {
     );
     for name in ["words", "view"] {
         fixture.sql(&format!("CREATE TABLE {name} (_id text PRIMARY KEY, n int)"))?;
-        let (from, to) = (format!("mongodb://docs/{name}"), format!("pg://crm/{name}"));
+        let from = format!("mongodb://docs/{name}");
+        let to = format!("pg://crm/{name}");
         fixture.copy(&from, &to, "splits 8\nexact true\nverify read_back")?.expect(0, "400 rows written")?;
     }
     Ok(())

@@ -38,7 +38,8 @@ impl Session {
             let rest = xml.split_once(&format!("<{name}>")).with_context(|| xml.clone())?.1;
             anyhow::Ok(rest.split('<').next().unwrap_or_default().to_owned())
         };
-        let (key_id, secret_key) = (field("AccessKeyId")?, field("SecretAccessKey")?);
+        let key_id = field("AccessKeyId")?;
+        let secret_key = field("SecretAccessKey")?;
         Ok(Session {
             key_id,
             secret_key,
@@ -54,7 +55,8 @@ impl Session {
             "AccessKeyId": self.key_id, "SecretAccessKey": self.secret_key,
             "Token": self.token, "Expiration": self.expiration,
         });
-        let (roles, has_ticket) = ("/iam/security-credentials/", request.has(&["metadata-token: ticket"]));
+        let roles = "/iam/security-credentials/";
+        let has_ticket = request.has(&["metadata-token: ticket"]);
         if request.has(&["action=assumerolewithwebidentity", ROLE, "webidentitytoken=federated"]) {
             Response::ok(self.xml.replace("AssumeRoleRes", "AssumeRoleWithWebIdentityRes"))
         } else if request.has(&["put /latest/api/token"]) {
@@ -87,7 +89,9 @@ fn iam_config() -> String {
 
 #[test]
 fn s3_works_with_every_kind_of_credential() -> Result<()> {
-    let (workspace, ca, https_port) = (Workspace::new()?, PrivateCa::new()?, free_port());
+    let workspace = Workspace::new()?;
+    let ca = PrivateCa::new()?;
+    let https_port = free_port();
     let files = ca.write_server_files(workspace.dir())?;
     let arguments = [
         format!("-s3.iam.config={}", workspace.write("iam.json", iam_config())?.display()),
@@ -145,8 +149,8 @@ fn providers_issue_credentials(cloud: &Cloud<'_>, authority: &str) -> Result<()>
         &[("AWS_ROLE_ARN", ROLE), ("AWS_WEB_IDENTITY_TOKEN_FILE", token_file)],
     )?;
 
-    let (url, [task, pod]) =
-        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", ["task", "pod"].map(|path| format!("{authority}/{path}")));
+    let url = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
+    let [task, pod] = ["task", "pod"].map(|path| format!("{authority}/{path}"));
     cloud.connect("auth=container", "")?;
     cloud.ensure_upload("task-role", &[(url, &task)])?;
     cloud.ensure_upload(

@@ -20,7 +20,8 @@ const PRINCIPAL: &str = "auth=client-secret tenant_id=contoso client_id=app";
 fn start(ca: &PrivateCa, options: &AzuriteOptions<'_>) -> Result<Option<Azurite>> {
     let dir = tempfile::tempdir()?;
     let files = ca.write_server_files(dir.path())?;
-    let (certificate, key) = (files.certificate.to_string_lossy(), files.key.to_string_lossy());
+    let certificate = files.certificate.to_string_lossy();
+    let key = files.key.to_string_lossy();
     let arguments = ["--oauth", "basic", "--cert", &certificate, "--key", &key];
     Azurite::start_with(&AzuriteOptions { arguments: &arguments, ..*options })
 }
@@ -60,7 +61,8 @@ fn issue_token(request: &Request) -> Response {
 fn blobs_work_with_every_kind_of_credential() -> Result<()> {
     let ca = PrivateCa::new()?;
     let Some(azurite) = start(&ca, &AzuriteOptions::default())? else { return Ok(()) };
-    let (account, cloud) = (azurite.account(), cloud("az", azurite.account(), &ca)?);
+    let account = azurite.account();
+    let cloud = cloud("az", azurite.account(), &ca)?;
     account.create("raw")?;
     server_is_verified(&cloud, account)?;
     providers_issue_tokens(&cloud, &serve(Some(&ca), issue_token)?)?;
@@ -164,7 +166,8 @@ fn tables_work_with_a_token_and_with_a_table_sas() -> Result<()> {
     let ca = PrivateCa::new()?;
     let options = AzuriteOptions { tables: true, ..AzuriteOptions::default() };
     let Some(azurite) = start(&ca, &options)? else { return Ok(()) };
-    let (account, cloud) = (azurite.account(), cloud("aztable", azurite.account(), &ca)?);
+    let account = azurite.account();
+    let cloud = cloud("aztable", azurite.account(), &ca)?;
     let workspace = &cloud.workspace;
     cloud.connect(&format!("{PRINCIPAL} authority={}", serve(None, issue_token)?), "right")?;
     workspace.write("in.csv", "PartitionKey,RowKey,item\np,1,tea\n")?;

@@ -64,7 +64,8 @@ fn server_config(ca: &PrivateCa) -> Result<Arc<ServerConfig>> {
 }
 
 fn exchange(stream: impl Read + Write, respond: &mut impl FnMut(&Request) -> Response) -> Result<()> {
-    let (mut reader, mut text) = (BufReader::new(stream), String::new());
+    let mut reader = BufReader::new(stream);
+    let mut text = String::new();
     while !text.ends_with("\r\n\r\n") {
         ensure!(reader.read_line(&mut text)? > 0, "the request is incomplete");
     }

@@ -111,7 +111,8 @@ impl Databases {
 
 /// Starts PostgreSQL, as another user if necessary, because it refuses to run as root.
 pub(crate) fn start_postgres(bin_dir: &Path, home: &Path) -> Result<Server> {
-    let (port, data) = (free_port(), home.join("postgres"));
+    let port = free_port();
+    let data = home.join("postgres");
     fs::create_dir(&data)?;
     let user = User::from_name("postgres")?.filter(|_| Uid::effective().is_root());
     if let Some(user) = &user {
@@ -135,7 +136,8 @@ pub(crate) fn start_postgres(bin_dir: &Path, home: &Path) -> Result<Server> {
 }
 
 fn start_mariadb(program: &Path, home: &Path, further: &[String]) -> Result<Server> {
-    let (port, data) = (free_port(), home.join("mariadb"));
+    let port = free_port();
+    let data = home.join("mariadb");
     fs::create_dir(&data)?;
     let data_dir = data.display();
     // Servers that share a temporary directory interfere with each other's temporary tables.

@@ -58,7 +58,8 @@ impl Database<'_> {
 #[test]
 fn plaintext_is_used_only_if_allowed_or_on_loopback() -> Result<()> {
     let Some(servers) = Databases::start()? else { return Ok(()) };
-    let (workspace, ca) = (Workspace::new()?, PrivateCa::new()?.setting());
+    let workspace = Workspace::new()?;
+    let ca = PrivateCa::new()?.setting();
     for database in Database::both(&servers, &workspace)? {
         database.run(REMOTE_HOST, "")?.expect(77, "--tls disable")?;
         for settings in ["tls=verify\n", "tls=require\n", &ca] {
@@ -75,7 +76,8 @@ fn plaintext_is_used_only_if_allowed_or_on_loopback() -> Result<()> {
 
 #[test]
 fn servers_and_clients_are_verified_against_a_private_ca() -> Result<()> {
-    let (workspace, ca) = (Workspace::new()?, PrivateCa::new()?);
+    let workspace = Workspace::new()?;
+    let ca = PrivateCa::new()?;
     let files = ca.write_server_files(workspace.dir())?;
     let arguments = [("ca", &files.ca), ("cert", &files.certificate), ("key", &files.key)]
         .map(|(name, path)| format!("--ssl-{name}={}", path.display()));
@@ -83,7 +85,8 @@ fn servers_and_clients_are_verified_against_a_private_ca() -> Result<()> {
     let databases = Database::both(&servers, &workspace)?;
     servers.maria("CREATE USER holder REQUIRE X509; GRANT SELECT ON shop.* TO holder")?;
     enable_postgres_tls(&servers, &files)?;
-    let (trusted, client) = (ca.setting(), ca.issue("holder")?);
+    let trusted = ca.setting();
+    let client = ca.issue("holder")?;
     for database in databases {
         for settings in [&trusted, "tls=require\n", "tls=prefer\n", ""] {
             ensure!(database.is_encrypted("127.0.0.1", settings)?, "{settings}");

@@ -70,7 +70,8 @@ fn keeps_properties(fixture: &Fixture<'_>) -> Result<()> {
         put_with_properties(fixture, &format!("raw/site/{name}"), body)?;
     }
     for mode in SERVER_SIDE {
-        let (to, options) = (format!("$RAW/site-{mode}/"), format!("server_side {mode}\nverify read_back"));
+        let to = format!("$RAW/site-{mode}/");
+        let options = format!("server_side {mode}\nverify read_back");
         fixture.copy("$RAW/site/", &to, &options)?;
         ensure!(mode == "auto" || fixture.proxy.large_requests() > 0);
         for (name, body) in blobs {
@@ -165,7 +166,8 @@ fn skips_only_empty_directory_markers(fixture: &Fixture<'_>) -> Result<()> {
 
 fn takes_over_unfinished_upload_only_on_request(fixture: &Fixture<'_>) -> Result<()> {
     for size in [1, LARGE] {
-        let (path, to) = (format!("raw/taken-{size}"), format!("$RAW/taken-{size}"));
+        let path = format!("raw/taken-{size}");
+        let to = format!("$RAW/taken-{size}");
         fixture.workspace.write("taken", random_bytes(size))?;
         fixture
             .store
@@ -189,7 +191,8 @@ fn rejects_only_the_invalid_name(fixture: &Fixture<'_>) -> Result<()> {
 #[test]
 fn works_across_accounts_and_with_minimal_permissions() -> Result<()> {
     let Some(azurite) = Azurite::start()? else { return Ok(()) };
-    let (account, other) = (azurite.account(), azurite.other_account());
+    let account = azurite.account();
+    let other = azurite.other_account();
     account.create("raw")?;
     let fixture = Fixture::new("az", account, &azurite.server)?;
     fixture.connect("other", &other.connection())?;

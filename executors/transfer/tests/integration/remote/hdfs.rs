@@ -45,7 +45,9 @@ struct Cluster {
 impl Cluster {
     fn start() -> Result<Option<Cluster>> {
         let Some(jars) = require_variable("BERTH_TEST_YARN") else { return Ok(None) };
-        let (home, port, mut urls) = (Workspace::new()?, free_port(), Vec::new());
+        let home = Workspace::new()?;
+        let port = free_port();
+        let mut urls = Vec::new();
         let property = |name: &str, value: &str| {
             format!("<property><name>{name}</name><value>{value}</value></property>")
         };

@@ -44,7 +44,8 @@ impl Livy {
         else {
             return Ok(None);
         };
-        let (home, port) = (Workspace::new()?, free_port());
+        let home = Workspace::new()?;
+        let port = free_port();
         fs::set_permissions(home.write("bin/spark-submit", SPARK_SUBMIT)?, Permissions::from_mode(0o755))?;
         let settings = format!(
             "livy.server.host=127.0.0.1\nlivy.server.port={port}\nlivy.ui.enabled=false\n\
@@ -173,7 +174,8 @@ fn stop_kills_batch(livy: &Livy) -> Result<()> {
 }
 
 fn private_ca_is_required_and_sufficient(livy: &Livy) -> Result<()> {
-    let (task, upstream) = (livy.task("berth-tls", "true")?, livy.url.clone());
+    let task = livy.task("berth-tls", "true")?;
+    let upstream = livy.url.clone();
     let (url, ca) = serve_tls(move |request| request.forward(&upstream))?;
     task.set("url", &url)?;
     task.run()?.expect(77, "`ca`")?;

@@ -77,7 +77,8 @@ fn exchange(stream: impl Read + Write, handle: &mut impl FnMut(&Request) -> Opti
     let head = stream.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty());
     let mut headers: Vec<String> = head.collect();
     let (method, rest) = headers.first().and_then(|line| line.split_once(' ')).context("no request")?;
-    let (method, target) = (method.to_owned(), rest.split(' ').next().unwrap_or_default().to_owned());
+    let method = method.to_owned();
+    let target = rest.split(' ').next().unwrap_or_default().to_owned();
     headers.remove(0);
     let length = headers.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     let body = std::io::read_to_string(stream.by_ref().take(length.unwrap_or(0)))?;
@@ -117,7 +118,8 @@ impl Fault {
 
     /// Starts a proxy for the server at `url`, and returns its URL.
     pub(super) fn proxy(self, url: &str) -> Result<String> {
-        let (url, mut submissions) = (url.to_owned(), 0);
+        let url = url.to_owned();
+        let mut submissions = 0;
         serve(move |request| {
             if request.method != "POST" || request.body.is_empty() {
                 return request.forward(&url);

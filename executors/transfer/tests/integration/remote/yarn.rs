@@ -46,7 +46,8 @@ struct Yarn {
 impl Yarn {
     fn start() -> Result<Option<Yarn>> {
         let Some(jars) = require_variable("BERTH_TEST_YARN") else { return Ok(None) };
-        let (home, port) = (Workspace::new()?, free_port());
+        let home = Workspace::new()?;
+        let port = free_port();
         home.write("yarn-site.xml", configuration(&home, port)?)?;
         let class_path = format!("{}:{}/*", home.dir().display(), jars.display());
         let mut javac = Command::new("javac");
@@ -87,7 +88,8 @@ impl Yarn {
     /// Returns the application with a key, after checking that its command ran exactly once.
     fn only_application(&self, key: &str) -> Result<Value> {
         let list = get_json(&format!("{}/ws/v1/cluster/apps?applicationTags={key}", self.url))?;
-        let (applications, starts) = (&list["apps"]["app"], String::from_utf8(self.home.read(key)?)?);
+        let applications = &list["apps"]["app"];
+        let starts = String::from_utf8(self.home.read(key)?)?;
         ensure!(applications[1].is_null() && starts.lines().count() == 1, "{starts}: {list}");
         Ok(applications[0].clone())
     }
@@ -152,7 +154,8 @@ fn lost_messages_do_not_start_second_application(yarn: &Yarn) -> Result<()> {
 }
 
 fn finished_is_not_success(yarn: &Yarn) -> Result<()> {
-    let (task, active) = (yarn.task("berth-failed", &yarn.master("FAILED"))?, yarn.url.clone());
+    let task = yarn.task("berth-failed", &yarn.master("FAILED"))?;
+    let active = yarn.url.clone();
     let standby = serve(move |request| {
         let headers = format!("Location: {active}{}\r\n", request.target);
         Some(Response { status: 307, headers, body: String::new() })

@@ -113,13 +113,15 @@ impl Random {
 /// Returns the tree for a seed. Every third tree has a large file.
 pub(super) fn generate(seed: u64) -> Tree {
     let mut random = Random(blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof());
-    let (mut tree, mut dirs) = (Tree::new(), vec![Name::default()]);
+    let mut tree = Tree::new();
+    let mut dirs = vec![Name::default()];
     let mut add = |name: &Name, tag: &str, leaf: Leaf| {
         let is_portable = !name.is_awkward && matches!(leaf, Leaf::File(_));
         tree.insert(OsStr::from_bytes(&name.bytes).into(), Item { leaf, tag: tag.to_owned(), is_portable });
     };
     for number in 0..ENTRIES {
-        let (parent, tag) = (random.pick(&dirs), format!("q{number}z"));
+        let parent = random.pick(&dirs);
+        let tag = format!("q{number}z");
         let mut name = random.name(&parent, &tag);
         match random.below(8) {
             // Stores disagree on whether a slash sorts before the other characters.
@@ -130,7 +132,8 @@ pub(super) fn generate(seed: u64) -> Tree {
                 dirs.push(with("/"));
             }
             2 => {
-                let (mut twin, start) = (name.clone(), parent.bytes.len());
+                let mut twin = name.clone();
+                let start = parent.bytes.len();
                 twin.bytes[start..].make_ascii_uppercase();
                 add(&twin, &tag.to_uppercase(), random.file(&SMALL_SIZES));
             }
@@ -159,7 +162,8 @@ pub(super) fn write(tree: &Tree, root: &Path) -> Result<()> {
 
 /// Returns the leaves below `root` by their relative paths.
 pub(super) fn read(root: &Path) -> Result<BTreeMap<PathBuf, Leaf>> {
-    let (mut leaves, mut pending) = (BTreeMap::new(), vec![root.to_owned()]);
+    let mut leaves = BTreeMap::new();
+    let mut pending = vec![root.to_owned()];
     while let Some(path) = pending.pop() {
         let leaf = match fs::symlink_metadata(&path)?.file_type() {
             kind if kind.is_file() => Leaf::File(fs::read(&path)?),

@@ -144,7 +144,8 @@ pub(super) fn killed_replace_leaves_the_index_unchanged(server: &SearchServer) -
 }
 
 pub(super) fn overtaken_replace_is_not_published(server: &SearchServer) -> Result<()> {
-    let (slow, fast) = (server.workspace()?, server.workspace()?);
+    let slow = server.workspace()?;
+    let fast = server.workspace()?;
     slow.write("a.csv", "n\n1\n")?;
     fast.write("a.csv", "n\n2\n")?;
     for moment in ["/_bulk", "/_aliases"] {

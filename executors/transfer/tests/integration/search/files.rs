@@ -195,7 +195,8 @@ pub(super) fn transforms_apply_to_json(server: &SearchServer) -> Result<()> {
     workspace.run(&format!("{spec}mask email\n"))?.expect(64, "`email`")?;
     workspace.run(&format!("{spec}mask mail\n"))?.expect(0, "2 rows")?;
     let [first, second] = ["1", "2"].map(|id| server.get(&format!("/masked/_source/{id}")));
-    let (first, second) = (first?, second?);
+    let first = first?;
+    let second = second?;
     ensure!(
         first["labels"] == json!([1, 2]) && first["day"] == "2026-01-31" && first.get("mail").is_none(),
         "{first}"

@@ -58,7 +58,8 @@ impl Azurite {
         options: &AzuriteOptions<'_>,
     ) -> Result<Option<Azurite>> {
         let Some(program) = require_variable("BERTH_TEST_AZURITE") else { return Ok(None) };
-        let (home, port) = (tempfile::tempdir()?, free_port());
+        let home = tempfile::tempdir()?;
+        let port = free_port();
         let scheme = if options.arguments.contains(&"--cert") { "https" } else { "http" };
         let accounts = ACCOUNTS.map(|name| AzureAccount {
             name,

@@ -39,7 +39,8 @@ impl PrivateCa {
 
     /// Issues a certificate for an IP address, a host or a user.
     pub(crate) fn issue(&self, name: &str) -> Result<Issued> {
-        let (mut params, key) = (CertificateParams::new([name.to_owned()])?, KeyPair::generate()?);
+        let mut params = CertificateParams::new([name.to_owned()])?;
+        let key = KeyPair::generate()?;
         params.distinguished_name.push(DnType::CommonName, name);
         let certificate = pem("CERTIFICATE", params.signed_by(&key, &self.issuer)?.der());
         Ok(Issued { certificate, key: pem("PRIVATE KEY", key.serialized_der()) })

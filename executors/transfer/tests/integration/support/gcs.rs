@@ -22,7 +22,8 @@ impl FakeGcs {
     /// Starts the service with the bucket `raw`. Returns `None` if it is not installed.
     pub(crate) fn start() -> Result<Option<FakeGcs>> {
         let Some(program) = require_variable("BERTH_TEST_GCS") else { return Ok(None) };
-        let (home, port) = (tempfile::tempdir()?, free_port());
+        let home = tempfile::tempdir()?;
+        let port = free_port();
         let mut command = Command::new(program);
         command.args(["-backend=memory", "-scheme=http", "-host=127.0.0.1", "-log-level=error"]);
         command.args([format!("-port={port}"), format!("-public-host=127.0.0.1:{port}")]);

@@ -36,7 +36,8 @@ impl SeaweedFs {
     /// Starts the service with further identities (entries of `-s3.config`) and arguments.
     pub(crate) fn start_with(identities: &[Value], arguments: &[&str]) -> Result<Option<SeaweedFs>> {
         let Some(program) = require_variable("BERTH_TEST_SEAWEEDFS") else { return Ok(None) };
-        let (home, port) = (tempfile::tempdir()?, free_port());
+        let home = tempfile::tempdir()?;
+        let port = free_port();
         let admin = json!({
             "name": "admin",
             "credentials": [{ "accessKey": Self::ACCESS_KEY, "secretKey": Self::SECRET_KEY }],
@@ -51,7 +52,8 @@ impl SeaweedFs {
         command.args(["-s3", "-s3.config=s3.json", "-s3.port.iceberg=0"]);
         let mut sockets = Vec::new();
         for component in ["master", "volume", "filer", "s3"] {
-            let (http, grpc) = (if component == "s3" { port } else { free_port() }, free_port());
+            let http = if component == "s3" { port } else { free_port() };
+            let grpc = free_port();
             command.args([format!("-{component}.port={http}"), format!("-{component}.port.grpc={grpc}")]);
             sockets.push(format!("/tmp/seaweedfs-{component}-grpc-{grpc}.sock").into());
         }

@@ -26,7 +26,8 @@ impl Sshd {
     /// Starts the server with a command for the SFTP subsystem, to which `-d HOME` is appended.
     pub(crate) fn start_with(subsystem: &str) -> Result<Option<Sshd>> {
         let Some(program) = require_variable("BERTH_TEST_SSHD") else { return Ok(None) };
-        let (dir, port) = (tempfile::tempdir()?, free_port());
+        let dir = tempfile::tempdir()?;
+        let port = free_port();
         for name in ["host", "user"] {
             stdout_of(
                 Command::new("ssh-keygen")
@@ -37,7 +38,8 @@ impl Sshd {
         // As root, sshd requires its privilege separation directory.
         let _ = fs::create_dir_all("/run/sshd");
         fs::create_dir(dir.path().join("home"))?;
-        let (root, settings) = (dir.path().display(), dir.path().join("settings"));
+        let root = dir.path().display();
+        let settings = dir.path().join("settings");
         let text = format!(
             "ListenAddress 127.0.0.1:{port}\nHostKey {root}/host\nAuthorizedKeysFile {root}/user.pub\n\
              PidFile none\nStrictModes no\nUsePAM no\nPermitRootLogin prohibit-password\n\
@@ -67,9 +69,10 @@ impl Sshd {
     /// Returns the text of a connection.
     pub(crate) fn connection(&self) -> Result<String> {
         let host_key = self.host_key()?;
-        let (user, key) =
-            (stdout_of(Command::new("id").arg("-un"))?, fs::read_to_string(self.dir.path().join("user"))?);
-        let (user, port) = (user.trim(), self.server.port);
+        let user = stdout_of(Command::new("id").arg("-un"))?;
+        let key = fs::read_to_string(self.dir.path().join("user"))?;
+        let user = user.trim();
+        let port = self.server.port;
         Ok(format!("kind=sftp\nendpoint=127.0.0.1:{port}\naccount={user}\nhost_key={host_key}\n\n{key}"))
     }
 }

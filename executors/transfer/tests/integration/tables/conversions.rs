@@ -60,7 +60,8 @@ fn narrower_types_fail_in_both_databases(servers: &Servers) -> Result<()> {
     ] {
         for (connection, to, sql_type) in [("b", "pg://b/n", postgres), ("shop", "mysql://shop/n", mariadb)] {
             servers.sql(connection, &format!("DROP TABLE IF EXISTS n; CREATE TABLE n (v {sql_type})"))?;
-            let (route, query) = (format!("pg://a -> {to}"), format!("query SELECT {value} AS v"));
+            let route = format!("pg://a -> {to}");
+            let query = format!("query SELECT {value} AS v");
             servers.copy(&route, &query, 79, "cannot convert column `v`")?;
             servers.copy(&route, &format!("{query}; cast v={cast}; verify read_back"), 0, "1 altered")?;
             servers.expect(connection, "SELECT v FROM n", stored)?;
@@ -86,7 +87,8 @@ fn ambiguous_dates_need_a_format(servers: &Servers) -> Result<()> {
     for (connection, to, sql_type) in
         [("b", "pg://b/days", "timestamp"), ("shop", "mysql://shop/days", "datetime")]
     {
-        let (route, options) = (format!("days.csv -> {to}"), format!("types at={sql_type}"));
+        let route = format!("days.csv -> {to}");
+        let options = format!("types at={sql_type}");
         servers.copy(&route, &options, 79, "format=FORMAT")?;
         servers.copy(
             &route,
@@ -158,7 +160,8 @@ fn mariadb_values_have_rules(servers: &Servers) -> Result<()> {
         "CREATE TABLE odd (day date NOT NULL, flag tinyint(1), level tinyint(1), note text); \
          INSERT INTO odd VALUES ('0000-00-00', 2, 2, concat('a', char(0), 'b'))",
     )?;
-    let (route, mut options) = ("mysql://shop/odd -> pg://b/odd", "verify read_back".to_owned());
+    let route = "mysql://shop/odd -> pg://b/odd";
+    let mut options = "verify read_back".to_owned();
     for (error, remedy) in [
         ("zero date", "cast day=zero_date_to_null"),
         ("`flag`", "cast flag=nonzero_is_true"),
@@ -220,7 +223,8 @@ fn lookup_matches_like_a_join(servers: &Servers) -> Result<()> {
         "CREATE TABLE visits (cc char(3)); INSERT INTO visits VALUES ('DE'), ('XX'), (NULL); \
          CREATE TABLE countries (cc varchar(3), country text); INSERT INTO countries VALUES ('DE', 'Germany')",
     )?;
-    let (route, options) = ("pg://a/visits -> pg://b/visits", "lookup pg://a/countries; by cc; take country");
+    let route = "pg://a/visits -> pg://b/visits";
+    let options = "lookup pg://a/countries; by cc; take country";
     servers.copy(route, options, 0, "`cc` has no match")?.expect_output("altered", 1)?;
     servers.expect("b", "SELECT country FROM visits ORDER BY cc", "Germany;NULL;NULL")?;
     servers.sql("a", "INSERT INTO countries VALUES ('DE', 'Denmark')")?;
@@ -228,7 +232,8 @@ fn lookup_matches_like_a_join(servers: &Servers) -> Result<()> {
 }
 
 fn mask_is_a_keyed_hash(servers: &Servers) -> Result<()> {
-    let (route, options) = ("pg://a -> pg://b/masked", "query SELECT 'a@b' AS mail; mask mail");
+    let route = "pg://a -> pg://b/masked";
+    let options = "query SELECT 'a@b' AS mail; mask mail";
     servers.copy(route, options, 64, "`mask_key`")?;
     servers.write("order/mask_key", "secret\n")?;
     servers.copy(route, &format!("{options}; mask_key key"), 0, "1 rows")?;

@@ -151,7 +151,8 @@ fn wider_column_causes_a_full_load(servers: &Servers) -> Result<()> {
     let table = "CREATE TABLE w (id int PRIMARY KEY, at int, note";
     servers.sql("a", &format!("{table} text); INSERT INTO w VALUES (1, 10, 'abcd'), (2, 20, 'a')"))?;
     servers.sql("b", &format!("{table} varchar(2))"))?;
-    let (route, options) = ("pg://a/w -> pg://b/w", format!("{INCREMENTAL}; lookback 0; cast note=truncate"));
+    let route = "pg://a/w -> pg://b/w";
+    let options = format!("{INCREMENTAL}; lookback 0; cast note=truncate");
     servers.copy(route, &options, 0, "complete: 2 rows")?;
     servers.sql("b", "ALTER TABLE w ALTER note TYPE varchar(4)")?;
     servers.copy(route, &options, 0, "complete: 2 rows")?;

@@ -212,8 +212,8 @@ fn keys_that_collide_are_named(servers: &Servers) -> Result<()> {
     servers.sql("b", "CREATE EXTENSION citext; CREATE TABLE k (code citext PRIMARY KEY, n int)")?;
     servers.copy("pg://a/k -> mysql://shop/k", "", 79, "the keys `Ab3X` and `aB3x` collide")?;
     for (connection, to) in [("b", "pg://b/k"), ("shop", "mysql://shop/k")] {
-        let (route, row) =
-            (format!("pg://a/k -> {to}"), |n| format!("rows merge; query SELECT * FROM k WHERE n = {n}"));
+        let route = format!("pg://a/k -> {to}");
+        let row = |n| format!("rows merge; query SELECT * FROM k WHERE n = {n}");
         servers.copy(&route, "rows merge", 79, "the keys `Ab3X` and `aB3x` collide")?;
         servers.copy(&route, &row(1), 0, "1 rows")?;
         servers.copy(&route, &row(2), 79, "the keys `Ab3X` and `aB3x` collide")?;
@@ -257,7 +257,8 @@ fn triggers_cannot_drop_or_keep_rows_unnoticed(servers: &Servers) -> Result<()> 
          CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'; \
          CREATE TRIGGER even BEFORE INSERT ON t FOR EACH ROW WHEN (NEW.id = 2) EXECUTE FUNCTION skip()",
     )?;
-    let (route, query) = ("pg://a -> pg://b/t", "query SELECT generate_series(1, 3) AS id");
+    let route = "pg://a -> pg://b/t";
+    let query = "query SELECT generate_series(1, 3) AS id";
     for option in ["rows replace", "rows merge", "bad_rows 1"] {
         servers.copy(route, &format!("{query}; {option}"), 79, "stored 2 of 3 rows")?;
     }

@@ -55,7 +55,8 @@ pub fn missing_specifier(format: &str) -> Option<char> {
 pub fn to_template(format: &str) -> String {
     let items: Vec<Item> = items(format).collect();
     let is_part = |item: &Item| matches!(item, Item::Part(_));
-    let (first, last) = (items.iter().position(is_part), items.iter().rposition(is_part));
+    let first = items.iter().position(is_part);
+    let last = items.iter().rposition(is_part);
     let mut text = String::new();
     for (at, item) in items.iter().enumerate() {
         text.push_str(if Some(at) == first { "${window:" } else { "" });
@@ -110,7 +111,8 @@ pub(super) fn read(format: &str, text: &str) -> Option<(u64, Size)> {
     let mut pieces = format.split('*').peekable();
     let mut state = read_piece(pieces.next()?, (text.trim_end_matches('/'), [1970, 1, 1, 0, 0], 0))?;
     while let Some(piece) = pieces.next().filter(|_| !state.0.is_empty()) {
-        let ((rest, values, smallest), is_last) = (state, pieces.peek().is_none());
+        let (rest, values, smallest) = state;
+        let is_last = pieces.peek().is_none();
         let mut candidates = (0..=rest.find('/').unwrap_or(rest.len()))
             .filter_map(|skipped| read_piece(piece, (rest.get(skipped..)?, values, smallest)));
         state = candidates.find(|(rest, ..)| !is_last || is_at_end(rest))?;

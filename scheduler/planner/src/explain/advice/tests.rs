@@ -20,7 +20,8 @@ fn guaranteed(cores: u64) -> TenantPolicy {
 
 /// Creates a cluster with one node (4 cores, 4Gi) that is running a task of tenant `other`.
 fn cluster(acme: TenantPolicy, other: TenantPolicy, running: TaskSpec) -> Cluster {
-    let (mut cluster, mut node) = (Cluster::new(), test_node("n"));
+    let mut cluster = Cluster::new();
+    let mut node = test_node("n");
     node.facts.capacity = task(4, 4).resources;
     cluster.execute(Command::RegisterNode(node));
     let tenants = [("acme", acme), ("other", other)]

@@ -26,7 +26,8 @@ impl FreeCapacity {
     }
 
     pub(in crate::placement) fn set(&mut self, node: Slot, free: i128) {
-        let (before, after) = (band(self.free(node)), band(free));
+        let before = band(self.free(node));
+        let after = band(free);
         self.free.resize(self.free.len().max(node + 1), 0);
         self.above.resize(self.above.len().max(after), NodeSet::default());
         self.free[node] = free;
@@ -38,7 +39,8 @@ impl FreeCapacity {
     /// Retains the nodes with at least `amount` free. `amount` must be positive.
     pub(super) fn retain_fitting(&self, nodes: &mut NodeSet, amount: u64) {
         let amount = i128::from(amount);
-        let (certain, possible) = (self.above(band(amount - 1)), self.above(band(amount) - 1));
+        let certain = self.above(band(amount - 1));
+        let possible = self.above(band(amount) - 1);
         nodes.retain(certain, possible, |node| self.free(node) >= amount);
     }
 
@@ -80,7 +82,8 @@ mod tests {
             changes in prop::collection::vec((0usize..3000, -50i128..3000), 1..400),
             asked in 1u64..3000,
         ) {
-            let (mut room, mut free) = (FreeCapacity::default(), [0; 3000]);
+            let mut room = FreeCapacity::default();
+            let mut free = [0; 3000];
             for (node, amount) in changes {
                 room.set(node, amount);
                 free[node] = amount;

@@ -23,7 +23,8 @@ impl InstanceNodes {
     pub(super) fn of(state: &State, hosts: &Hosts, job: JobHandle) -> InstanceNodes {
         let mut instances = InstanceNodes::default();
         for run in state.index().active_runs_of(job).map(|run| state.run(run)) {
-            let (step, Some(index)) = (run.step(0), run.cause.instance_index()) else { continue };
+            let step = run.step(0);
+            let Some(index) = run.cause.instance_index() else { continue };
             let nodes = state.nodes_of(state.step(step)).chain(state.kept_nodes(step).iter().copied());
             nodes.filter_map(|node| hosts.slot(node)).for_each(|node| instances.add(index, node));
         }

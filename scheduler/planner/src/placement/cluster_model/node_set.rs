@@ -12,7 +12,8 @@ pub(in crate::placement) static NO_NODES: NodeSet = NodeSet(Vec::new());
 
 impl NodeSet {
     pub(in crate::placement) fn set(&mut self, node: Slot, is_in: bool) {
-        let (at, bit) = (node / 64, 1 << (node % 64));
+        let at = node / 64;
+        let bit = 1 << (node % 64);
         if is_in && at >= self.0.len() {
             self.0.resize(at + 1, 0);
         }
@@ -96,7 +97,8 @@ pub(super) struct Candidates(Vec<(usize, u64)>);
 
 impl Candidates {
     pub(in crate::placement) fn among(nodes: &NodeSet) -> Candidates {
-        let (mut words, mut len) = (vec![(0, 0); nodes.0.len()], 0);
+        let mut words = vec![(0, 0); nodes.0.len()];
+        let mut len = 0;
         for (at, word) in nodes.0.iter().copied().enumerate() {
             // Branchless, because a branch here would be unpredictable.
             words[len] = (at, word);

@@ -175,7 +175,8 @@ fn ever_fits(model: &ClusterModel<'_>, pending: &PendingStep<'_>, nodes: &NodeSe
 
 /// Returns whether a task would fit on a node once everything but its services has finished.
 fn fits_beside_services(model: &ClusterModel<'_>, pending: &PendingStep<'_>, node: Slot) -> bool {
-    let (state, handle) = (model.state, model.hosts.handle(node));
+    let state = model.state;
+    let handle = model.hosts.handle(node);
     let services = state.index().attempts_on(handle).filter(|attempt| state.is_service_attempt(*attempt));
     let keepers = state.keepers_on(handle).filter(|step| step.run != pending.step.run);
     let mut capacity = model.hosts.node(node).capacity.clone();

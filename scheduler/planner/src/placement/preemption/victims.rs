@@ -92,7 +92,8 @@ impl<'a> VictimSearch<'a> {
         {
             return None;
         }
-        let (before, mut victims) = (pending.assigned.len(), Vec::new());
+        let before = pending.assigned.len();
+        let mut victims = Vec::new();
         let assigned =
             (0..pending.group.gang_size).try_for_each(|_| self.assign(model, pending, except, &mut victims));
         if assigned.and_then(|()| self.free_quota(model, pending, &mut victims)).is_none() {
@@ -160,7 +161,8 @@ impl<'a> VictimSearch<'a> {
             return None;
         }
         model.hosts.allocate(node, pending.request);
-        let (contested, mut victims) = (overcommitted_on(model, pending, node), Vec::new());
+        let contested = overcommitted_on(model, pending, node);
+        let mut victims = Vec::new();
         let mut short = contested.clone();
         while !short.is_empty()
             && let Some(victim) =
@@ -364,7 +366,8 @@ impl<'a> Occupant<'a> {
         now: Timestamp,
     ) -> Occupant<'a> {
         let state = model.state;
-        let (attempt, step) = (state.attempt(handle), state.step_of_attempt(handle));
+        let attempt = state.attempt(handle);
+        let step = state.step_of_attempt(handle);
         let run = state.run(step.run);
         let was_preempted =
             attempt.previous.get().is_some_and(|before| state.tables().preemptions().get(&before).is_some());
@@ -396,10 +399,12 @@ pub(super) fn evaluate(
     contested: &[ResourceHandle],
     short: &[ResourceHandle],
 ) -> Option<Decision> {
-    let (quotas, tenant) = (&model.quotas, pending.group.tenant);
-    let (our_side, their_side) =
-        (quotas.side(tenant, occupant.tenant).last()?, quotas.side(occupant.tenant, tenant).last()?);
-    let (mut ours, theirs) = (quotas.balance(our_side).clone(), quotas.balance(their_side));
+    let quotas = &model.quotas;
+    let tenant = pending.group.tenant;
+    let our_side = quotas.side(tenant, occupant.tenant).last()?;
+    let their_side = quotas.side(occupant.tenant, tenant).last()?;
+    let mut ours = quotas.balance(our_side).clone();
+    let theirs = quotas.balance(their_side);
     short.iter().find(|&&resource| {
         occupant.request.get(resource) > 0
             && ours.guarantee.get(resource) > 0
@@ -425,7 +430,8 @@ pub(super) fn evaluate(
 /// Returns whether the next task was preempted before and would again borrow resources that other tenants can
 /// reclaim. Three such tasks could preempt each other forever.
 fn may_cause_cycle(model: &ClusterModel<'_>, pending: &PendingStep<'_>, after: &Balance) -> bool {
-    let (state, guaranteed) = (model.state, model.quotas.guaranteed());
+    let state = model.state;
+    let guaranteed = model.quotas.guaranteed();
     let next = state.index().ready_tasks_of(pending.step).next();
     next.and_then(|task| state.task(task).latest_attempt())
         .is_some_and(|attempt| state.tables().preemptions().get(&attempt).is_some())

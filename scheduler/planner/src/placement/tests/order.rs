@@ -28,7 +28,8 @@ impl TestLeader {
 #[test]
 fn a1_a2_a3_a4_a5_lowest_dominant_share_is_served_first() {
     let mut leader = TestLeader::with(&["100/100"], &["a", "b", "c", "d", "e", "f"]);
-    let (a, b) = (leader.start("a", tasks(1, "5/5")), leader.start("b", tasks(3, "2/2")));
+    let a = leader.start("a", tasks(1, "5/5"));
+    let b = leader.start("b", tasks(3, "2/2"));
     assert_eq!(leader.order("b a"), "a b", "A1");
     leader.start_all(&[("c", "1/1"), ("d", "3/1")]);
     assert_eq!(leader.order("a b c d"), "c d a b", "A2");

@@ -233,7 +233,8 @@ fn parent_limit_is_reclaimed_unless_forced_below_usage() {
 fn prefers_victim_that_stops_quickly() {
     for is_cancelled in [false, true] {
         let mut leader = TestLeader::with(&["3"], &["a guarantee=1", "quick", "slow"]);
-        let (quick, mut task) = (leader.start("quick", tasks(1, "1")), tasks(2, "1"));
+        let quick = leader.start("quick", tasks(1, "1"));
+        let mut task = tasks(2, "1");
         task.runtime.stop_grace = Millis::from_secs(3600);
         let slow = leader.start("slow", task);
         if is_cancelled {

@@ -50,7 +50,8 @@ fn c12_limit_below_usage_needs_force_and_stops_nothing() {
 
 #[test]
 fn c13_guarantees_above_capacity_need_force() {
-    let (mut leader, tenants) = (TestLeader::with(&["4"], &[]), ["a guarantee=2", "b guarantee=3"]);
+    let mut leader = TestLeader::with(&["4"], &[]);
+    let tenants = ["a guarantee=2", "b guarantee=3"];
     assert!(
         leader.set(&tenants, false).starts_with("guarantees would total 5 cpu, but the cluster has only 4")
     );

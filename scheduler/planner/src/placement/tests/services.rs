@@ -46,7 +46,8 @@ fn crash_and_update_without_overlap_keep_node_and_quota() {
         leader.settle();
         let queued = leader.run(JobSpec { priority: 100, ..leader.job(rival, tasks(1_000, "0.5")) });
         leader.proceed();
-        let (nodes, others) = (leader.instance_nodes(), leader.attempts_of(queued));
+        let nodes = leader.instance_nodes();
+        let others = leader.attempts_of(queued);
 
         leader.end(leader.instances()[0], CRASH);
         assert_eq!((leader.settle(), leader.instances()), (vec![], vec![]), "{owner}");
@@ -107,7 +108,8 @@ fn distinct_excludes_other_indexes_but_not_the_replaced_run() {
     assert_eq!(leader.pass(100), ["n0", "n1"]);
     let third = leader.state().step(leader.state().index().queue().get_min().unwrap().step).run;
     assert!(leader.wait_reason(third).contains("2 run another instance of the service"));
-    let (task, node) = (leader.cluster.task(third, 0, 0), leader.state().node_named("n0").unwrap());
+    let task = leader.cluster.task(third, 0, 0);
+    let node = leader.state().node_named("n0").unwrap();
     assert_eq!(leader.cluster.place(task, node), None);
 
     leader.end(leader.instances()[1], CRASH);

@@ -148,7 +148,8 @@ fn bit_flip_is_detected_or_harmless() {
         let copy = SimDisk::from_bytes(&image);
         reopened(&copy)
     };
-    let (mut detected, mut silent) = (0, Vec::new());
+    let mut detected = 0;
+    let mut silent = Vec::new();
     let used = image.iter().rposition(|byte| *byte != 0).unwrap() * 8;
     for bit in (0..used).step_by(used / 700) {
         let copy = SimDisk::from_bytes(&image);

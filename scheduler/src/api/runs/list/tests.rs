@@ -106,7 +106,8 @@ fn listed(job: Option<JobHandle>, statuses: &[RunStatus], since: u64, page: usiz
         since: Timestamp(since),
         until: Timestamp::MAX,
     };
-    let (mut ids, mut cursor) = (Vec::new(), Cursor::START);
+    let mut ids = Vec::new();
+    let mut cursor = Cursor::START;
     loop {
         let mut found = runs(&state, &filter, cursor);
         ids.extend(found.by_ref().take(page).map(|(run, _)| match run {
@@ -140,7 +141,9 @@ fn adopted_run_is_ordered_by_creation_time() {
             .runs()
             .insert(RunHandle(handle), test_run(handle, JOB, created, RunState::Active));
     }
-    let (state, scope, statuses) = (State::from_tables(tables), &Scope::Everything, Vec::new());
+    let state = State::from_tables(tables);
+    let scope = &Scope::Everything;
+    let statuses = Vec::new();
     let filter = RunFilter {
         scope,
         template: None,
@@ -175,7 +178,8 @@ fn since_filters_by_finish_time() {
 #[test]
 fn until_filters_by_creation_time() {
     let state = test_state();
-    let (scope, statuses) = (&Scope::Everything, Vec::new());
+    let scope = &Scope::Everything;
+    let statuses = Vec::new();
     let filter = RunFilter {
         scope,
         template: None,
@@ -190,7 +194,8 @@ fn until_filters_by_creation_time() {
 
 #[test]
 fn runs_compacted_between_pages_are_listed_once() {
-    let (scope, statuses) = (&Scope::Everything, Vec::new());
+    let scope = &Scope::Everything;
+    let statuses = Vec::new();
     let filter = RunFilter {
         scope,
         template: None,
@@ -200,13 +205,16 @@ fn runs_compacted_between_pages_are_listed_once() {
         since: Timestamp(0),
         until: Timestamp::MAX,
     };
-    let (before, all, mut tables) = (test_state(), [60, 50, 40, 30, 20, 10], tables_with_jobs());
+    let before = test_state();
+    let all = [60, 50, 40, 30, 20, 10];
+    let mut tables = tables_with_jobs();
     for at in all {
         Fixture(&mut tables)
             .summaries()
             .insert(RunId(at.into()), test_summary(JOB, at, at, EndReason::Succeeded));
     }
-    let (after, all) = (State::from_tables(tables), all.map(|at| FoundRun::Summary(RunId(at.into()))));
+    let after = State::from_tables(tables);
+    let all = all.map(|at| FoundRun::Summary(RunId(at.into())));
     for (listed, (_, cursor)) in runs(&before, &filter, Cursor::START).enumerate() {
         assert_eq!(runs(&after, &filter, cursor).map(|(run, _)| run).collect::<Vec<_>>(), all[listed..]);
     }

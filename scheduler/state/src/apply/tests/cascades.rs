@@ -111,8 +111,10 @@ impl Metered {
     /// Starts a run of a registered job for a logical date, given in seconds.
     fn start(&mut self, job: JobHandle, date: u64) -> RunHandle {
         let state = &self.cluster.state;
-        let (tenant, job) = (state.tenant(state.job(job).tenant).name.clone(), state.job(job).name.clone());
-        let (start, as_of) = (Some(RequestId(self.cluster.index.into())), Some(Timestamp(date * 1000)));
+        let tenant = state.tenant(state.job(job).tenant).name.clone();
+        let job = state.job(job).name.clone();
+        let start = Some(RequestId(self.cluster.index.into()));
+        let as_of = Some(Timestamp(date * 1000));
         let request = Submit { tenant, job, start, as_of, ..Submit::default() };
         let (Reply::Submitted { run: Some(id), .. }, _) = self.prepare(Command::Submit(request)) else {
             panic!()
@@ -122,7 +124,8 @@ impl Metered {
 
     /// Places the first task of a run.
     fn place(&mut self, run: RunHandle) -> AttemptHandle {
-        let (task, node) = (self.cluster.task(run, 0, 0), self.node);
+        let task = self.cluster.task(run, 0, 0);
+        let node = self.node;
         let epoch = self.cluster.state.node(node).epoch;
         let reply = self.execute(Command::Place(vec![Placement { task, node, epoch }]));
         assert_eq!(reply, Reply::Placed { rejected: Vec::new() });
@@ -132,8 +135,11 @@ impl Metered {
     /// Reports the same result for all attempts in one command. Returns how many reports it applied.
     #[track_caller]
     fn end(&mut self, attempts: &[AttemptHandle], reason: &EndReason) -> usize {
-        let (node, at) = (self.cluster.state.node(self.node), self.cluster.now);
-        let (epoch, journal, before) = (node.epoch, node.journal, node.reported);
+        let node = self.cluster.state.node(self.node);
+        let at = self.cluster.now;
+        let epoch = node.epoch;
+        let journal = node.journal;
+        let before = node.reported;
         let update = AttemptUpdate::Ended {
             reason: reason.clone(),
             started: Some(at),
@@ -232,7 +238,8 @@ fn long_chain_of_instant_runs_finishes_and_is_retried() {
         metered.settle();
         assert_eq!(metered.count_runs(|state| matches!(state, RunState::Ended { .. })), 500);
 
-        let (id, from) = (metered.cluster.state.run(run).id, vec!["t".to_owned()]);
+        let id = metered.cluster.state.run(run).id;
+        let from = vec!["t".to_owned()];
         metered.execute(Command::RetryRun(RetryRun {
             run: id,
             from,
@@ -363,7 +370,8 @@ fn backfill_is_cancelled_and_compacted_in_later_entries() {
     let job = metered.register(long_job("j", 100));
     let unrelated = metered.start(job, 1_000);
     let logical_dates = (1..=100).map(|date| Timestamp(date * 1000)).collect();
-    let (tenant, job) = ("evil".into(), "j".into());
+    let tenant = "evil".into();
+    let job = "j".into();
     let request =
         BackfillRequest { tenant, job, logical_dates, max_parallel: 100, no_downstream: false, rerun: false };
     let Reply::BatchStarted { id } = metered.execute(Command::Backfill(request)) else { panic!() };
@@ -406,7 +414,8 @@ fn lost_node_finishes_large_runs_in_later_entries() {
     place_long_runs(&mut metered, 40);
     metered.execute(Command::StopJob { tenant: "evil".into(), job: "j".into() });
     metered.settle();
-    let (node, epoch) = (metered.node, metered.cluster.state.node(metered.node).epoch);
+    let node = metered.node;
+    let epoch = metered.cluster.state.node(metered.node).epoch;
     metered.execute(Command::MarkNodeLost { node, epoch });
     metered.execute(Command::RemoveNode { node: test_node("n").name, dead: true });
     assert!(metered.settle() > 0);

@@ -320,8 +320,10 @@ pub(crate) fn placement(cluster: &Cluster, pick: u16, node: u8) -> Option<Placem
 /// leaves no gap in the sequence numbers.
 fn send_report(cluster: &mut Cluster, report: NodeReport) -> Option<Reply> {
     let node = cluster.state.node(report.node);
-    let (known, ready) = (node.reported, node.state == NodeState::Ready && node.epoch == report.epoch);
-    let (handle, sequence) = (report.node, report.reports[0].sequence);
+    let known = node.reported;
+    let ready = node.state == NodeState::Ready && node.epoch == report.epoch;
+    let handle = report.node;
+    let sequence = report.reports[0].sequence;
     let reply = cluster.execute(Command::Report(report));
     let expected = match sequence {
         _ if !ready => Reply::Rejected(Rejection::StaleEpoch),
@@ -343,7 +345,8 @@ fn report(cluster: &Cluster, pick: u16, what: u8, stale: bool, ahead: u8) -> Opt
     let attempt = *from.get(usize::from(pick) % from.len().max(1))?;
     let node = cluster.state.attempt(attempt).node;
     let record = cluster.state.tables().nodes().get(node)?;
-    let (epoch, journal) = (NodeEpoch(record.epoch.0 + u64::from(stale)), record.journal);
+    let epoch = NodeEpoch(record.epoch.0 + u64::from(stale));
+    let journal = record.journal;
     let sequence = record.reported + u64::from(ahead);
     let at = cluster.now;
     let reason = match what % 6 {
@@ -399,7 +402,8 @@ fn make_fire(cluster: &Cluster, job: u8, behind: u64, skip: bool) -> Option<Fire
 fn complete_live_attempts(cluster: &mut Cluster) {
     let first_live = |cluster: &Cluster| cluster.state.index().live_attempts().next();
     while let Some(first) = first_live(cluster) {
-        let (state, node) = (&cluster.state, cluster.state.attempt(first).node);
+        let state = &cluster.state;
+        let node = cluster.state.attempt(first).node;
         let update = cluster.ended(EndReason::Succeeded, "");
         let reports = (state.node(node).reported + 1..).zip(state.index().attempts_on(node));
         let reports =

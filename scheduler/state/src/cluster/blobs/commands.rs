@@ -28,7 +28,8 @@ pub(crate) fn set_blob_space(cx: &mut Change<'_>, bytes: u64) -> Result<Reply, R
 pub(crate) fn reserve_blobs(cx: &mut Change<'_>, tenant: &str, blobs: &[Blob]) -> Result<Reply, Rejection> {
     let tenant = cx.state.resolve_tenant(tenant)?;
     check_count(blobs.len())?;
-    let (mut new, mut known) = (BTreeMap::new(), Vec::new());
+    let mut new = BTreeMap::new();
+    let mut known = Vec::new();
     for &Blob { digest, size } in blobs {
         let expected = match cx.state.tables.blobs().get(&(tenant, digest)) {
             Some(record) => {
@@ -44,7 +45,8 @@ pub(crate) fn reserve_blobs(cx: &mut Change<'_>, tenant: &str, blobs: &[Blob]) -
     let bytes = new.values().map(|size| disk_bytes(*size)).sum();
     store::check_share(cx.state, tenant, SharedResource::Blobs, bytes)?;
     store::check_share(cx.state, tenant, SharedResource::Memory, RECORD_MEMORY * new.len() as u64)?;
-    let (leased, created_index) = (cx.now, cx.entry.index);
+    let leased = cx.now;
+    let created_index = cx.entry.index;
     for digest in known {
         tables::blobs::update(cx.state, &(tenant, digest), |record| record.leased = leased);
     }
@@ -58,7 +60,8 @@ pub(crate) fn reserve_blobs(cx: &mut Change<'_>, tenant: &str, blobs: &[Blob]) -
 
 pub(crate) fn commit_blobs(cx: &mut Change<'_>, commit: CommitBlobs) -> Result<Reply, Rejection> {
     let CommitBlobs { tenant, digests, confirmed_index, manifest, run } = commit;
-    let (tenant, tables) = (cx.state.resolve_tenant(&tenant)?, &cx.state.tables);
+    let tenant = cx.state.resolve_tenant(&tenant)?;
+    let tables = &cx.state.tables;
     check_count(digests.len())?;
     let digests: BTreeSet<Digest> = digests.into_iter().chain(manifest).collect();
     for digest in &digests {

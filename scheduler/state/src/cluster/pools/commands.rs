@@ -163,7 +163,8 @@ fn abandon_instance(cx: &mut Change<'_>, name: &str) {
 
 /// Updates the pool instance, if there is one, for a node that has just registered.
 pub(in crate::cluster) fn on_instance_registered(cx: &mut Change<'_>, node: NodeHandle) {
-    let (name, now) = (cx.state.node(node).name.clone(), cx.now);
+    let name = cx.state.node(node).name.clone();
+    let now = cx.now;
     let Some(instance) = cx.state.instance(&name).cloned() else { return };
     update_instance(cx, &name, |instance| instance.registered = instance.registered.or(Some(now)));
     match instance.state {

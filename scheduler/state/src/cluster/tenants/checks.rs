@@ -125,7 +125,8 @@ fn usage_and_limit(
 pub(super) fn guarantees_fit_capacity(before: &State, after: &State) -> Result<(), Rejection> {
     let [earlier, sums] = [before, after].map(|state| state.index.quotas.guaranteed());
     for (resource, sum) in sums.iter().filter(|(resource, sum)| *sum > earlier.get(*resource)) {
-        let (name, capacity) = (after.resource_name(resource), after.capacity().get(resource));
+        let name = after.resource_name(resource);
+        let capacity = after.capacity().get(resource);
         if sum > capacity {
             let [sum, capacity] = [sum, capacity].map(|amount| resources::display(name, amount));
             return Err(Rejection::InUse(format!(
@@ -138,7 +139,8 @@ pub(super) fn guarantees_fit_capacity(before: &State, after: &State) -> Result<(
 }
 
 pub(super) fn owns_nothing(state: &State, tenant: TenantHandle) -> Result<(), Rejection> {
-    let (tables, index) = (&state.tables, &state.index);
+    let tables = &state.tables;
+    let index = &state.index;
     let first = || (tenant, String::new())..(TenantHandle(tenant.0 + 1), String::new());
     if let Some((_, job)) = index.instances().range(first()).next() {
         return Err(Rejection::InUse(format!(

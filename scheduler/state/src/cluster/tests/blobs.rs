@@ -85,7 +85,8 @@ fn run_holds_its_outputs_until_it_is_compacted() {
 
 #[test]
 fn confirmation_is_void_once_its_blob_has_been_collected() {
-    let (mut cluster, half) = (Cluster::new(), Millis(LEASE.0 / 2));
+    let mut cluster = Cluster::new();
+    let half = Millis(LEASE.0 / 2);
     let delayed = reserve(&mut cluster, 1);
     cluster.sleep(half);
     reserve(&mut cluster, 1);

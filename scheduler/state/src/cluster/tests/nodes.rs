@@ -100,7 +100,8 @@ fn rejects_report_batch_with_sequence_gap() {
 #[test]
 fn ignores_report_about_an_attempt_on_another_node() {
     let mut cluster = Cluster::new();
-    let (owner, other) = (cluster.node("n1"), cluster.node("n2"));
+    let owner = cluster.node("n1");
+    let other = cluster.node("n2");
     let run = cluster.run(test_job("j", vec![test_task("a", &[])]));
     let attempt = cluster.place(cluster.task(run, 0, 0), owner).unwrap();
     let update = AttemptUpdate::Ended {
@@ -222,7 +223,8 @@ fn removes_only_drained_empty_node_and_allows_readmission() {
 #[test]
 fn run_directory_pins_tasks_to_node() {
     let mut cluster = Cluster::new();
-    let (first, second) = (cluster.node("n1"), cluster.node("n2"));
+    let first = cluster.node("n1");
+    let second = cluster.node("n2");
     let env = vec![("DIR".to_owned(), Template::parse("${run.dir}").unwrap())];
     let task = |name| TaskSpec { env: env.clone(), ..test_task(name, &[]) };
     let run = cluster.run(test_job("j", vec![task("a"), task("b"), test_task("c", &[])]));

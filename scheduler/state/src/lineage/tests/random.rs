@@ -27,7 +27,8 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (job, day) = (0..JOBS.len(), 1..4u8);
+    let job = 0..JOBS.len();
+    let day = 1..4u8;
     prop_oneof![
         10 => (any::<usize>(), proptest::bool::weighted(0.85)).prop_map(|(run, succeeds)| Step::End { run, succeeds }),
         3 => (job.clone(), day.clone()).prop_map(|(job, day)| Step::Start(job, day)),
@@ -56,8 +57,8 @@ fn perform(lake: &mut Lake, step: &Step) {
     let runs: Vec<_> = lake.cluster.state.tables.runs().iter().map(|(_, run)| run.id).collect();
     let command = match *step {
         Step::End { run, succeeds } => {
-            let (active, reason) =
-                (lake.active(), if succeeds { EndReason::Succeeded } else { EndReason::FailedExit(1) });
+            let active = lake.active();
+            let reason = if succeeds { EndReason::Succeeded } else { EndReason::FailedExit(1) };
             return active
                 .get(run % active.len().max(1))
                 .into_iter()
@@ -75,7 +76,8 @@ fn perform(lake: &mut Lake, step: &Step) {
         }
         Step::Control(id, action) => Command::ControlBatch { id, action: BatchAction::ALL[action] },
         Step::Retry(run, downstream) => {
-            let (run, repair) = (runs[run % runs.len()], downstream.then_some(TenantScope(None)));
+            let run = runs[run % runs.len()];
+            let repair = downstream.then_some(TenantScope(None));
             Command::RetryRun(RetryRun { run, from: vec!["t".into()], current: false, downstream, repair })
         }
         Step::Cancel(run) => Command::CancelRun { run: runs[run % runs.len()], skip_finally: false },

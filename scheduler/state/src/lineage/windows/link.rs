@@ -40,7 +40,8 @@ pub(crate) fn declare_data(
     job: JobHandle,
     facts: ResolvedData,
 ) -> Result<(), Rejection> {
-    let (tenant, spec) = (cx.state.job(job).tenant, Arc::clone(cx.state.spec(cx.state.job(job).spec)));
+    let tenant = cx.state.job(job).tenant;
+    let spec = Arc::clone(cx.state.spec(cx.state.job(job).spec));
     let Some(data) = &spec.data else {
         unlink_job(cx, job);
         return Ok(());
@@ -188,7 +189,8 @@ pub(super) fn intern_revision(cx: &mut Change<'_>, handle: DatasetHandle, spec: 
 }
 
 fn add_dataset(cx: &mut Change<'_>, job: JobHandle, data: &Data) -> Result<DatasetHandle, Rejection> {
-    let (tenant, name) = (cx.state.job(job).tenant, cx.state.job(job).name.clone());
+    let tenant = cx.state.job(job).tenant;
+    let name = cx.state.job(job).name.clone();
     let number = u32::try_from(cx.state.tables.datasets().len())
         .ok()
         .filter(|_| datasets_of(cx.state, tenant).count() < DATASETS_MAX);
@@ -197,7 +199,9 @@ fn add_dataset(cx: &mut Change<'_>, job: JobHandle, data: &Data) -> Result<Datas
         limit: DATASETS_MAX as u64,
     };
     let handle = DatasetHandle(number.ok_or_else(full)?);
-    let (size, timezone, cost) = (data.size, data.timezone.clone(), Cost::default());
+    let size = data.size;
+    let timezone = data.timezone.clone();
+    let cost = Cost::default();
     let dataset = Dataset {
         tenant,
         name,
@@ -220,8 +224,10 @@ fn add_dataset(cx: &mut Change<'_>, job: JobHandle, data: &Data) -> Result<Datas
 /// Returns the datasets that read a dataset's outputs, in its own tenant and in those that it allows.
 fn datasets_reading(cx: &mut Change<'_>, dataset: DatasetHandle) -> BTreeSet<DatasetHandle> {
     let state = &*cx.state;
-    let (owner, readers) = (state.dataset(dataset).tenant, &state.index.links().readers);
-    let (mut found, mut compared) = (BTreeSet::new(), 0);
+    let owner = state.dataset(dataset).tenant;
+    let readers = &state.index.links().readers;
+    let mut found = BTreeSet::new();
+    let mut compared = 0;
     for write in &state.current_revision(dataset).writes {
         compared += datasets_near(readers, owner, &write.address).count();
         let allowed = write.readers.iter().filter_map(|name| state.tenant_named(name));
@@ -268,7 +274,8 @@ pub(crate) fn link(cx: &mut Change<'_>, dataset: DatasetHandle) {
 fn check_writes(cx: &Change<'_>, handle: DatasetHandle) -> Result<(), String> {
     const REVISIONS_MAX: u16 = 1_000;
     let state = &*cx.state;
-    let (dataset, revision) = (state.dataset(handle), state.current_revision(handle));
+    let dataset = state.dataset(handle);
+    let revision = state.current_revision(handle);
     if dataset.revision > REVISIONS_MAX {
         return Err(format!(
             "the data declaration of `{}` has changed {REVISIONS_MAX} times; rename the job",
@@ -283,7 +290,8 @@ fn check_writes(cx: &Change<'_>, handle: DatasetHandle) -> Result<(), String> {
         };
         let writers = || producers_in(state, dataset.tenant, dataset.tenant, &write.address);
         if let Some(other_writer) = writers().find(conflicts) {
-            let (other_writer, uri) = (&state.dataset(other_writer).name, to_template(&write.uri));
+            let other_writer = &state.dataset(other_writer).name;
+            let uri = to_template(&write.uri);
             return Err(format!(
                 "job `{other_writer}` already writes `{uri}`; to allow both writers, set `shared: \
                      true` on the output in both jobs"
@@ -319,7 +327,8 @@ fn check_cycles(cx: &mut Change<'_>, handle: DatasetHandle) -> Result<(), String
 }
 
 fn check_edges(cx: &Change<'_>, handle: DatasetHandle) -> Result<(), String> {
-    let (state, reader) = (&*cx.state, cx.state.dataset(handle));
+    let state = &*cx.state;
+    let reader = cx.state.dataset(handle);
     let spec = reader.job.map(|job| state.spec(state.job(job).spec));
     match spec.and_then(|spec| resolve_revision(state, reader.tenant, &reader.name, spec).1) {
         Some(uri) => Err(format!(

@@ -60,10 +60,11 @@ fn notify_rebuilds_done(cx: &mut Change<'_>, id: u64, dataset: DatasetHandle) {
 }
 
 fn notify_stale_dataset(cx: &mut Change<'_>, window: Window) {
-    let (dataset, now) = (window.dataset, cx.now);
+    let dataset = window.dataset;
+    let now = cx.now;
     tables::datasets::update(cx.state, &dataset, |dataset| dataset.notified = now);
-    let (name, reason) =
-        (cx.state.grid(dataset).name(&window.numbers()), cx.state.stale_reason(window).unwrap_or_default());
+    let name = cx.state.grid(dataset).name(&window.numbers());
+    let reason = cx.state.stale_reason(window).unwrap_or_default();
     let command = format!("berth repair {} --stale --dry-run", cx.state.dataset_name(dataset));
     notify_data(
         cx,
@@ -99,8 +100,11 @@ pub(crate) fn notify_repair_ended(cx: &mut Change<'_>, id: u64, state: BatchStat
         left.into_iter().for_each(|window| notify_stale_dataset(cx, window));
     }
     let count = |state| rebuilds_in(cx.state, id, state).count();
-    let (word, done, left) = (state.as_str(), count(RebuildState::Done), count(RebuildState::LeftStale));
-    let (all, failed) = (cx.state.rebuilds(id).count() - left, count(RebuildState::Failed));
+    let word = state.as_str();
+    let done = count(RebuildState::Done);
+    let left = count(RebuildState::LeftStale);
+    let all = cx.state.rebuilds(id).count() - left;
+    let failed = count(RebuildState::Failed);
     let message = format!(
         "finished repair {id} ({word}): {done} of {all} windows rebuilt, {failed} failed, \
              {left} more left stale"

@@ -35,8 +35,9 @@ pub(crate) fn accept(cx: &mut Change<'_>, selection: &WindowSelector) -> Result<
         wake_readers_later(cx, window, starts);
     }
     for page in windows.chunk_by(|one, other| one.page() == other.page()) {
-        let (revision, run, data_version) =
-            (cx.state.dataset(page[0].dataset).revision, Materialization::ACCEPTED, DataVersion::default());
+        let revision = cx.state.dataset(page[0].dataset).revision;
+        let run = Materialization::ACCEPTED;
+        let data_version = DataVersion::default();
         let record = |window: &Window| Materialization {
             slot: window.slot(),
             revision,

@@ -94,8 +94,8 @@ pub(crate) fn end_window(cx: &mut Change<'_>, handle: RunHandle, succeeded: bool
 fn record_success(cx: &mut Change<'_>, handle: RunHandle, window: Window, revision: u16, started: Timestamp) {
     let ended = store::unique_timestamp(cx);
     let run = cx.state.run(handle);
-    let (job_version, data_version) =
-        (u32::try_from(run.version).unwrap_or(u32::MAX), data_version_of(cx.state, run));
+    let job_version = u32::try_from(run.version).unwrap_or(u32::MAX);
+    let data_version = data_version_of(cx.state, run);
     let record = Materialization {
         slot: window.slot(),
         revision,

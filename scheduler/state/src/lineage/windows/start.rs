@@ -115,7 +115,8 @@ pub(super) fn run_window(
 }
 
 fn needs_run(cx: &Change<'_>, window: Window) -> bool {
-    let (state, dataset) = (&*cx.state, cx.state.dataset(window.dataset));
+    let state = &*cx.state;
+    let dataset = cx.state.dataset(window.dataset);
     if start_candidates(cx, window.dataset, window.numbers()).next().is_none()
         || !state.grid(window.dataset).has(window.number)
     {

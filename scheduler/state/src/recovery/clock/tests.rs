@@ -175,7 +175,8 @@ fn gap_holds_retention_for_a_week() {
 fn tokens_last_their_lifetime_whatever_the_clock_showed() {
     let mut cluster = cluster();
     let create = |cluster: &mut Cluster, name: &str, number| {
-        let (hash, tenant) = (TokenHash(number), String::new());
+        let hash = TokenHash(number);
+        let tenant = String::new();
         let spec = TokenSpec {
             name: name.into(),
             role: Role::Viewer,

@@ -70,7 +70,8 @@ fn adopt_in_step(
     // The records of blocked tasks must exist first.
     let step = cx.state.step(handle);
     runs::release_items(cx, handle, step.opened..step.size.min(recovered.labels.index.saturating_add(1)));
-    let (step, index) = (cx.state.step(handle), recovered.labels.index);
+    let step = cx.state.step(handle);
+    let index = recovered.labels.index;
     if index >= step.size || (index >= step.opened && (step.ready() == 0 || step.blocked > 0)) {
         return;
     }
@@ -97,7 +98,8 @@ fn adopt_in_step(
 /// Marks the step's next array index as lost, so that it runs again. The task was placed before the
 /// restore, but no node has a record of it.
 fn lose_next_index(cx: &mut Change<'_>, handle: StepHandle, node: NodeHandle) {
-    let (attempt, step) = (runs::allocate_attempt_handle(cx), cx.state.step(handle));
+    let attempt = runs::allocate_attempt_handle(cx);
+    let step = cx.state.step(handle);
     runs::create_attempt(cx, attempt, handle, step.task(step.opened), node);
     runs::lose_attempt(cx, attempt);
 }
@@ -185,7 +187,8 @@ fn step_for(
 }
 
 fn create_run_for(cx: &mut Change<'_>, node: NodeHandle, recovered: &RecoveredAttempt) -> Option<RunHandle> {
-    let (labels, id) = (&recovered.labels, recovered.labels.run);
+    let labels = &recovered.labels;
+    let id = recovered.labels.run;
     let RunOrigin { cause, logical_date, params, no_downstream, upstream, version, timezone, ad_hoc, .. } =
         recovered.origin.clone()?;
     let job = cx.state.job_named(cx.state.tenant_named(&labels.tenant)?, &labels.job)?;
@@ -222,7 +225,8 @@ fn create_run_for(cx: &mut Change<'_>, node: NodeHandle, recovered: &RecoveredAt
 
 /// Replays a user's retry of the run. `recovered` is the first attempt after that retry.
 fn retry_for(cx: &mut Change<'_>, handle: StepHandle, recovered: &RecoveredAttempt) {
-    let (step, run) = (cx.state.step(handle).clone(), recovered.labels.run);
+    let step = cx.state.step(handle).clone();
+    let run = recovered.labels.run;
     // If the retry is rejected, the run stays finished and the recovered attempt is dropped.
     if step.first_failure == Some(EndReason::UpstreamFailed) {
         let spec = Arc::clone(cx.state.spec(cx.state.run(step.run).spec));
@@ -282,7 +286,8 @@ fn blocking_tasks(cx: &Change<'_>, step: &Step) -> BTreeSet<u16> {
 
 /// Marks the run-scoped services as ready that must have been for this step to start. Nodes do not record that.
 fn assume_services_ready(cx: &mut Change<'_>, handle: StepHandle, recovered: &RecoveredAttempt) {
-    let (run, position) = (cx.state.step(handle).run, cx.state.step(handle).position);
+    let run = cx.state.step(handle).run;
+    let position = cx.state.step(handle).position;
     let Some(services) = cx.state.spec_record(cx.state.run(run).spec).services.clone() else {
         return;
     };
@@ -331,7 +336,8 @@ fn open_for(cx: &mut Change<'_>, handle: StepHandle, recovered: &RecoveredAttemp
 /// for this step to start.
 fn implied_successes(cx: &Change<'_>, handle: StepHandle, recovered: &RecoveredAttempt) -> Vec<StepHandle> {
     let step = cx.state.step(handle);
-    let (run, spec) = (cx.state.run(step.run), cx.state.task_spec(step));
+    let run = cx.state.run(step.run);
+    let spec = cx.state.task_spec(step);
     let is_unknown = |upstream: &StepHandle| {
         let upstream = cx.state.step(*upstream);
         let key = task_key(recovered, &cx.state.task_spec(upstream).name, None);

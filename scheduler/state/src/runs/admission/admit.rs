@@ -57,7 +57,8 @@ pub(crate) fn admit(cx: &mut Change<'_>, handle: RunHandle) {
 /// queue, so that runs that are woken together start in order.
 pub(crate) fn readmit(cx: &mut Change<'_>, handle: RunHandle) {
     let Some(run) = cx.state.tables.runs().get(handle) else { return };
-    let (RunState::Waiting(_), job) = (&run.state, run.job) else { return };
+    let RunState::Waiting(_) = &run.state else { return };
+    let job = run.job;
     act_on_admission(cx, handle, false);
     dispatch_later(cx, job);
 }
@@ -80,7 +81,8 @@ fn act_on_admission(cx: &mut Change<'_>, handle: RunHandle, is_next: bool) {
     switch_to_latest_version(cx, handle);
     adopt_latest_semaphores(cx, handle);
     let run = cx.state.run(handle);
-    let (job, was_queued) = (run.job, cx.state.index.is_queued(handle, run));
+    let job = run.job;
+    let was_queued = cx.state.index.is_queued(handle, run);
     // A run that `job stop` is about to cancel must not start first.
     let is_stopping = cx.state.job(job).stopping.as_ref().is_some_and(|stopping| handle < stopping.until);
     let may_start = (is_next || run.is_forced_start()) && !is_stopping;
@@ -216,7 +218,8 @@ pub(crate) fn apply_overlap_policy(
 /// Ends the jitter delay of a scheduled run. The overlap policy applies only now.
 pub(crate) fn end_jitter(cx: &mut Change<'_>, handle: RunHandle) {
     let Some(run) = cx.state.tables.runs().get(handle) else { return };
-    let (RunState::Waiting(RunWait::Until(_)), job) = (&run.state, run.job) else { return };
+    let RunState::Waiting(RunWait::Until(_)) = &run.state else { return };
+    let job = run.job;
     match apply_overlap_policy(cx, job, handle) {
         Ok(()) => {
             park(cx, handle, RunWait::Queued);
@@ -243,7 +246,8 @@ pub(crate) fn set_intervals(cx: &mut Change<'_>, intervals: Vec<RunInterval>) ->
 fn set_interval(cx: &mut Change<'_>, handle: RunHandle, interval: Option<Interval>) {
     let memory = |interval: Option<&Interval>| interval.map_or(0, Interval::memory);
     let run = cx.state.run(handle);
-    let (tenant, before) = (cx.state.job(run.job).tenant, memory(run.interval.as_deref()));
+    let tenant = cx.state.job(run.job).tenant;
+    let before = memory(run.interval.as_deref());
     cx.state.index.refund(tenant, before);
     cx.state.index.charge(tenant, memory(interval.as_ref()));
     tables::runs::update(cx.state, handle, |run| run.interval = interval.map(Arc::new));
@@ -349,7 +353,8 @@ fn switch_to_latest_version(cx: &mut Change<'_>, handle: RunHandle) {
     if run.version == version || run.pinned || run.retries.is_some() {
         return;
     }
-    let (run, latest) = (run.clone(), Arc::clone(cx.state.spec(spec)));
+    let run = run.clone();
+    let latest = Arc::clone(cx.state.spec(spec));
     let target = hooks::target_window_for(cx, run.job, &latest, run.logical_date);
     let params = run.params.as_deref().cloned().unwrap_or_default();
     if target.map(|target| target.window) != run.target.as_ref().map(|target| target.window)

@@ -89,7 +89,8 @@ impl State {
 
 fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String> {
     let after = required_upstream(state, run)?;
-    let (name, required) = (&after.jobs[position], required_dates(state, run, after, position).len());
+    let name = &after.jobs[position];
+    let required = required_dates(state, run, after, position).len();
     let unmet: Vec<(Timestamp, DateStatus)> = unmet_dates(state, run, after, position).collect();
     let tasks = after.tasks_of(name);
     let describe = |(date, status): &(Timestamp, DateStatus)| {

@@ -394,7 +394,8 @@ impl<'a> LaunchContext<'a> {
                 arguments.push(self.render(template)?);
                 continue;
             };
-            let (prefix, suffix) = (self.render(&prefix)?, self.render(&suffix)?);
+            let prefix = self.render(&prefix)?;
+            let suffix = self.render(&suffix)?;
             for item in self.default_if_running(self.or_defer(self.items(list), Vec::new))? {
                 let argument = format!("{prefix}{item}{suffix}");
                 if argument.len() > TEXT_BYTES_MAX {
@@ -431,7 +432,9 @@ impl<'a> LaunchContext<'a> {
     /// Substitutes every variable except secrets, whose values only the node receives.
     fn render_parts(&self, template: &Template, syntax: Syntax) -> Result<Vec<Part>, Error> {
         // `text` is everything except the secrets, and `parts` holds a copy of it up to `copied`.
-        let (mut text, mut parts, mut copied) = (String::new(), Vec::new(), 0);
+        let mut text = String::new();
+        let mut parts = Vec::new();
+        let mut copied = 0;
         for piece in template.pieces() {
             let before = text.len();
             match piece {

@@ -123,7 +123,8 @@ fn is_json_scalar(value: &str) -> bool {
 
 /// Returns true if `text` is the beginning of a JSON object or array, and ends inside a string.
 fn is_in_json_string(text: &str) -> bool {
-    let (mut in_string, mut bytes) = (false, text.bytes());
+    let mut in_string = false;
+    let mut bytes = text.bytes();
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' => in_string = !in_string,

@@ -201,7 +201,8 @@ fn standard_variables_precede_and_override_spec_env() {
     MINE=i0
     ");
     assert_eq!(launch.run_dir, Some(format!("/srv/berth/runs/{id}")));
-    let (cpu_milli, memory_max) = (Some(1000), Some(1 << 20));
+    let cpu_milli = Some(1000);
+    let memory_max = Some(1 << 20);
     let limits = Limits { cpu_milli, memory_max, pids: 4_096, cpu_max: None, disk_max: None };
     assert_eq!(launch.limits, limits);
 }
@@ -385,7 +386,8 @@ fn wait_rejects_a_value_that_is_a_duration() {
 
 #[test]
 fn expansion_stops_at_the_budget() {
-    let (value, uses) = ("x".repeat(16_000), |count| "${params.p}".repeat(count));
+    let value = "x".repeat(16_000);
+    let uses = |count| "${params.p}".repeat(count);
     let cases = [
         (job_with_param(&value, &[uses(70_000)]), "an argument, variable or file exceeds"),
         (job_with_param(&value, &[uses(1_200)]), "an argument, variable or file exceeds"),
@@ -453,7 +455,8 @@ fn force_removes_the_grace_period_even_of_stopping_attempts() {
         node: "n1".into(),
         drain: Some(DrainRequest { stop_after: Some(Millis(stop_after)), force }),
     };
-    let (graceful, killed) = ([Some(Millis(10_000)); 3], [Some(Millis(0)); 3]);
+    let graceful = [Some(Millis(10_000)); 3];
+    let killed = [Some(Millis(0)); 3];
     assert_eq!(graces_after(|run| vec![cancel(run), drain(0, false)]), graceful);
     assert_eq!(graces_after(|run| vec![Command::KillRun { run }]), killed);
     assert_eq!(graces_after(|run| vec![cancel(run), Command::KillRun { run }]), killed);
@@ -582,7 +585,8 @@ fn data_cannot_refer_to_secret() {
 #[test]
 fn data_cannot_turn_location_into_command() {
     let copy = |from: &str| {
-        let (from, to) = (Template::parse(from).unwrap(), Template::literal("/out/"));
+        let from = Template::parse(from).unwrap();
+        let to = Template::literal("/out/");
         TaskSpec {
             program: ProgramSpec::Transfer(Transfer { from, to, options: vec![] }),
             ..test_task("a", &[])

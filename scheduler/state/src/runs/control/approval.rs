@@ -16,7 +16,8 @@ use crate::{hooks, store};
 pub(super) fn request_approval(cx: &mut Change<'_>, task: TaskHandle, message: String) -> ControlSubject {
     let task = cx.state.task(task);
     let step = cx.state.step(task.step);
-    let (run, spec) = (cx.state.run(step.run), cx.state.task_spec(step));
+    let run = cx.state.run(step.run);
+    let spec = cx.state.task_spec(step);
     let event = NotificationEvent::ApprovalRequested {
         run: run.id,
         task: spec.name.clone(),

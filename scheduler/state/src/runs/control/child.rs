@@ -118,7 +118,8 @@ fn child_outputs(cx: &mut Change<'_>, task: TaskHandle, child: RunId) -> Result<
     let error = |cause: &str| format!("cannot take the outputs of task `{source}` from run {child}: {cause}");
     let run = state.run(state.run_with_id(child).ok_or_else(|| error("they have expired"))?);
     let (position, _) = state.spec(run.spec).task(&source).ok_or_else(|| error("it has no such task"))?;
-    let (mut merged, mut bytes) = (Outputs::default(), 0);
+    let mut merged = Outputs::default();
+    let mut bytes = 0;
     for outputs in state.outputs_of(state.step(run.step(position))) {
         bytes += outputs.bytes() as usize;
         if bytes > OUTPUT_BYTES_MAX {
@@ -207,7 +208,7 @@ fn check_no_semaphore_cycle(
 ) -> Result<(), String> {
     let holders = waiting.iter().filter(|run| !state.spec(run.spec).semaphores.is_empty());
     let mut search =
-        CycleSearch { state: state, stuck: holders.map(|run| (run.id, Some(Vec::new()))).collect(), reads };
+        CycleSearch { state, stuck: holders.map(|run| (run.id, Some(Vec::new()))).collect(), reads };
     if search.stuck.is_empty() {
         return Ok(());
     }
@@ -227,14 +228,17 @@ fn check_no_semaphore_cycle(
 fn check_no_deadlock(state: &State, parent: &Run, child: JobHandle, reads: &mut usize) -> Result<(), String> {
     let waiting: Vec<&Run> = with_waiting_ancestors(state, parent).collect();
     check_no_semaphore_cycle(state, &waiting, child, reads)?;
-    let (mut pending, mut seen, mut followed) = (vec![child], BTreeSet::new(), 0);
+    let mut pending = vec![child];
+    let mut seen = BTreeSet::new();
+    let mut followed = 0;
     while let Some(job) = pending.pop() {
         let record = state.job(job);
         let spec = state.spec(record.spec);
         let subject =
             if job == child { "it".to_owned() } else { format!("its upstream job `{}`", record.name) };
         for run in &waiting {
-            let (id, held) = (run.id, &state.spec(run.spec).semaphores);
+            let id = run.id;
+            let held = &state.spec(run.spec).semaphores;
             if held.is_empty() {
                 continue;
             }

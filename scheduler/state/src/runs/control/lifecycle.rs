@@ -147,7 +147,8 @@ pub(crate) fn wake_window_waiters(cx: &mut Change<'_>, window: Window) {
 /// Adds or replaces the record of a task whose run is unfinished, and charges it to the run.
 pub(super) fn store_control_attempt(cx: &mut Change<'_>, task: TaskHandle, attempt: ControlAttempt) {
     let step = cx.state.task(task).step;
-    let (run, tenant) = (cx.state.step(step).run, cx.state.tenant_of_step(cx.state.step(step)));
+    let run = cx.state.step(step).run;
+    let tenant = cx.state.tenant_of_step(cx.state.step(step));
     let added = attempt.memory();
     let removed =
         tables::control_attempts::insert(cx.state, task, Arc::new(attempt)).map_or(0, |old| old.memory());

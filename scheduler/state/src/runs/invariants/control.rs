@@ -16,7 +16,8 @@ pub(super) fn control_tasks_can_progress(state: &State) -> Check {
         })?;
     }
     for (&handle, attempt) in state.tables.control_attempts().iter() {
-        let (task, details) = (state.tables.tasks().get(handle), || format!("{handle:?} {attempt:?}"));
+        let task = state.tables.tasks().get(handle);
+        let details = || format!("{handle:?} {attempt:?}");
         let is_live = attempt.ended.is_none();
         ensure(
             "a control attempt is live if and only if its task is",

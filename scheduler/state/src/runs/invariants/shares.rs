@@ -24,7 +24,8 @@ pub(super) fn usage_grows_only_within_limits(before: &State, after: &State) -> C
         }
     }
     for (handle, node) in after.tables.nodes().iter() {
-        let (was, is) = (before.index.used_on(handle), after.index.used_on(handle));
+        let was = before.index.used_on(handle);
+        let is = after.index.used_on(handle);
         for (resource, amount) in is.iter().filter(|&(resource, amount)| amount > was.get(resource)) {
             let capacity = node.capacity.get(resource);
             ensure("a node is not overcommitted", amount <= capacity, || {

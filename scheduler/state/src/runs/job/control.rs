@@ -131,7 +131,8 @@ pub(in crate::runs) fn delete_idle_job(cx: &mut Change<'_>, handle: JobHandle) -
     let active = cx.state.index.active_runs_of(handle).count() as u64;
     if active > 0 {
         let job = cx.state.job(handle);
-        let (tenant, name) = (&cx.state.tenant(job.tenant).name, &job.name);
+        let tenant = &cx.state.tenant(job.tenant).name;
+        let name = &job.name;
         return Err(Rejection::JobBusy { job: format!("{tenant}/{name}"), runs: active });
     }
     check_no_downstream_jobs(cx, handle)?;

@@ -24,7 +24,8 @@ impl State {
     pub fn spec_of_version(&self, handle: JobHandle, number: u64) -> Option<JobSpec> {
         let (_, version) = self.versions_of(handle).find(|(retained, _)| *retained == number)?;
         let job = self.job(handle);
-        let (tenant, name) = (self.tenant(job.tenant).name.clone(), job.name.clone());
+        let tenant = self.tenant(job.tenant).name.clone();
+        let name = job.name.clone();
         Some(JobSpec { tenant, name, ..JobSpec::clone(&version.spec) })
     }
 }

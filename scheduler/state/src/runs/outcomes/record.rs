@@ -31,7 +31,9 @@ pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succee
             }
             _ => None,
         };
-        let (id, job, logical_date) = (run.id, run.job, run.logical_date);
+        let id = run.id;
+        let job = run.job;
+        let logical_date = run.logical_date;
         let Run { outdated: stale, no_downstream, .. } = *run;
         let params = if succeeded || succeeded_tasks.is_some() { params_for_joins(cx, handle) } else { None };
         let outcome = Outcome {
@@ -90,7 +92,8 @@ fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, 
     let is_old = Some(logical_date) <= evicted_until;
     let count = cx.state.index.runs.outcomes_of_job.entry((job, is_old)).or_default();
     *count += 1;
-    let (count, limits) = (*count, cx.state.limits);
+    let count = *count;
+    let limits = cx.state.limits;
     let is_allowed = count <= limits.outcomes_per_job
         || (count <= limits.outcomes_per_upstream_job && cx.state.downstream_of(job).next().is_some());
     if is_allowed && (count <= OUTCOMES_MIN || store::has_memory(cx.state, tenant)) {

@@ -147,7 +147,8 @@ fn set_retention(cluster: &mut Cluster, change: RetentionUpdate) {
 #[test]
 fn compacts_successful_runs_before_failed_ones() {
     let mut cluster = Cluster::new();
-    let (failed, succeeded) = (EndReason::FailedExit(1), EndReason::Succeeded);
+    let failed = EndReason::FailedExit(1);
+    let succeeded = EndReason::Succeeded;
     let runs = finish_runs(&mut cluster, &[failed, succeeded.clone(), succeeded.clone(), succeeded]);
     let needed = cluster.state.finished_run_memory();
     // Allow enough space for two and a half runs.
@@ -166,7 +167,8 @@ fn compacts_successful_runs_before_failed_ones() {
 #[test]
 fn retention_change_applies_to_existing_runs() {
     let mut cluster = Cluster::new();
-    let (failed, succeeded) = (EndReason::FailedExit(1), EndReason::Succeeded);
+    let failed = EndReason::FailedExit(1);
+    let succeeded = EndReason::Succeeded;
     let runs = finish_runs(&mut cluster, &[failed.clone(), succeeded.clone(), failed, succeeded]);
     let hours = |hours: u64| Some(Millis::from_secs(hours * 3600));
     set_retention(&mut cluster, RetentionUpdate { succeeded: hours(1), ..RetentionUpdate::default() });

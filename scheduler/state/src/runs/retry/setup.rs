@@ -49,7 +49,8 @@ pub(super) fn plan(
     let has_cleaned_up = run.state != RunState::Active
         || finally.any(|(step, _)| state.step(step).state != StepState::Waiting);
     for (position, task) in (0u16..).zip(tasks) {
-        let (at, step) = (usize::from(position), state.step(run.step(position)));
+        let at = usize::from(position);
+        let step = state.step(run.step(position));
         let is_torn_down = (task.flow.setup && step.succeeded > 0 && step.mark.is_none() && has_cleaned_up)
             || (task.service.is_some()
                 && step.state != StepState::Skipped

@@ -144,6 +144,7 @@ fn difference(old: &JobSpec, new: &JobSpec) -> Option<String> {
             return Some(format!("task `{}` has different dependencies", new.name));
         }
     }
-    let (old, new) = (old.tasks.len(), new.tasks.len());
+    let old = old.tasks.len();
+    let new = new.tasks.len();
     (old != new).then(|| format!("it has {new} tasks, but the run has {old}"))
 }

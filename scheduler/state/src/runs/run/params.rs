@@ -68,7 +68,8 @@ pub(crate) fn joined_params(
 
 /// Computes [`berth_types::model::Outcome::params`] for a finished run.
 pub(in crate::runs) fn params_for_joins(cx: &mut Change<'_>, handle: RunHandle) -> Option<Arc<Values>> {
-    let (state, mut reads) = (&*cx.state, 0);
+    let state = &*cx.state;
+    let mut reads = 0;
     let run = state.run(handle);
     let own = run.params.as_deref()?;
     let joins = state.downstream_of(run.job).filter(|job| {
@@ -110,7 +111,8 @@ pub(super) fn check_inherited_params(state: &State, step: &Step) -> Result<(), E
 
 /// Returns the size of a step whose `count` is the parameter `name`.
 pub(super) fn size_from_param(state: &State, step: &Step, name: &str) -> Result<u32, EndReason> {
-    let (run, limit) = (state.run(step.run), state.limits.array);
+    let run = state.run(step.run);
+    let limit = state.limits.array;
     let param = state.spec(run.spec).param(name).ok_or_else(|| format!("parameter `{name}` has no value"));
     let size = param.and_then(|param| param.array_size(run.params.as_deref())).map_err(start_failed)?;
     if size > limit {

@@ -100,7 +100,8 @@ pub(crate) fn stop_reason(cx: &Change<'_>, step: &Step) -> Option<EndReason> {
     if step.released {
         return Some(EndReason::Succeeded);
     }
-    let (run, role) = (cx.state.run(step.run), cx.state.task_spec(step).role);
+    let run = cx.state.run(step.run);
+    let role = cx.state.task_spec(step).role;
     if !run.state.allows(role) {
         return run.state.cancel_reason();
     }

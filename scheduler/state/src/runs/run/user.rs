@@ -10,7 +10,8 @@ use crate::store::Change;
 /// Sets the UID range for runs created from now on.
 pub(crate) fn set_user_ids(cx: &mut Change<'_>, ids: UserIds) -> Result<Reply, Rejection> {
     if !ids.is_usable() {
-        let (first, count) = (UserIds::FIRST_MIN, UserIds::COUNT_MIN);
+        let first = UserIds::FIRST_MIN;
+        let count = UserIds::COUNT_MIN;
         return Err(Rejection::Invalid(format!(
             "invalid UID range: it must start at {first} or above, contain at least {count} \
                  IDs, end below 4294967295, and exclude 2113929216 to 2147483647, which are reserved \
@@ -35,7 +36,8 @@ pub(crate) fn skip_user_id(cx: &mut Change<'_>, user: u32) {
 /// Gives a run that was recovered after a restore the UID that owns its files, unless another run is
 /// using that UID.
 pub(crate) fn restore_user_id(cx: &mut Change<'_>, handle: RunHandle, user: Option<u32>) {
-    let (ids, used) = (cx.state.user_ids(), cx.state.index.user_ids());
+    let ids = cx.state.user_ids();
+    let used = cx.state.index.user_ids();
     let is_free = |user: &u32| user.wrapping_sub(ids.first) < ids.count && !used.contains(user);
     let Some(user) = user.filter(is_free) else { return };
     tables::runs::update(cx.state, handle, |run| run.user = Some(user));

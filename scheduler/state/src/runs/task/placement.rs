@@ -90,7 +90,8 @@ fn place(cx: &mut Change<'_>, placement: &Placement) -> Result<usize, Rejection>
     let run = cx.state.run(step.run);
     check_ready(cx, handle, step)?;
     cx.state.task_spec(step).executor().ok_or(Rejection::NotReady)?;
-    let (spec, position) = (cx.state.spec_record(run.spec), usize::from(step.position));
+    let spec = cx.state.spec_record(run.spec);
+    let position = usize::from(step.position);
     let class = cx.state.class(spec.classes[position]);
     check_node(cx, placement, class, step)?;
     if step.excluded_nodes().is_some_and(|nodes| nodes.contains(&placement.node)) {
@@ -109,7 +110,8 @@ fn place(cx: &mut Change<'_>, placement: &Placement) -> Result<usize, Rejection>
         return Err(Rejection::DoesNotFit(format!("semaphore `{}` has too few free permits", shortage.name)));
     }
     if let Some(excess) = Quota::of(cx.state, tenant).excess(class.claim(), 1) {
-        let (tenant, resource) = (excess.tenant.to_owned(), excess.resource.to_owned());
+        let tenant = excess.tenant.to_owned();
+        let resource = excess.resource.to_owned();
         return Err(Rejection::OverLimit { tenant, resource });
     }
 
@@ -139,8 +141,10 @@ pub(crate) fn create_attempt(
     node: NodeHandle,
 ) {
     let record = cx.state.step(step);
-    let (run_handle, run) = (record.run, cx.state.run(record.run));
-    let (class, tenant) = (cx.state.step_class(record), cx.state.job(run.job).tenant);
+    let run_handle = record.run;
+    let run = cx.state.run(record.run);
+    let class = cx.state.step_class(record);
+    let tenant = cx.state.job(run.job).tenant;
     let is_service = cx.state.task_spec(record).service.is_some();
     if run.files.is_none() && cx.state.class(class).uses_run_dir {
         let files = files_on(node, cx.state.node(node));
@@ -273,7 +277,8 @@ fn quotas_without(
     let mut quotas = quotas.clone();
     for (victim, _) in victims.iter().filter(|(victim, _)| is_preemptible(cx, *victim)) {
         let step = cx.state.step_of_attempt(*victim);
-        let (tenant, request) = (cx.state.tenant_of_step(step), cx.state.request_of(step));
+        let tenant = cx.state.tenant_of_step(step);
+        let request = cx.state.request_of(step);
         request.iter().find(|(resource, _)| quotas.borrows(tenant, preemptor, *resource))?;
         quotas.release(tenant, cx.state.claim_of(step));
     }

@@ -37,7 +37,8 @@ const FORECAST_TRANSITIONS: usize = 50_000;
 pub(in crate::runs) fn sync_instances_later(cx: &mut Change<'_>, job: JobHandle) {
     if cx.state.is_template(job) {
         let job = cx.state.job(job);
-        let (tenant, name) = (job.tenant, Arc::new(job.name.clone()));
+        let tenant = job.tenant;
+        let name = Arc::new(job.name.clone());
         cx.enqueue_work(WorkItem::SyncTemplate { tenant, name, from: TenantHandle(0) });
     }
 }
@@ -124,7 +125,9 @@ fn register_instance(
         )));
     }
     let source = cx.state.job(template);
-    let (parent, version, source) = (source.tenant, source.version, Arc::clone(cx.state.spec(source.spec)));
+    let parent = source.tenant;
+    let version = source.version;
+    let source = Arc::clone(cx.state.spec(source.spec));
     let spec = source.instantiate(parent, &child, name);
     let bytes = match &spec {
         Ok(spec) => SpecRecord::memory_of(spec),
@@ -146,7 +149,8 @@ fn register_instance(
 
 /// Passes a template's pause or its end on to an instance. A pause that the tenant has set itself stays.
 fn follow_pause(cx: &mut Change<'_>, instance: JobHandle, template: JobHandle) {
-    let (paused, job) = (cx.state.job(template).pause.is_some(), cx.state.job(instance));
+    let paused = cx.state.job(template).pause.is_some();
+    let job = cx.state.job(instance);
     let inherits = paused && job.pause.is_none();
     if inherits {
         suspend(cx, instance, PauseRequest { note: String::new(), until: None });
@@ -180,7 +184,8 @@ pub(in crate::runs) fn check_instances_deletable(
     let job = state.job(template);
     for child in state.index.quotas.children(job.tenant) {
         let Some((instance, _)) = state.instance_named(child, &job.name) else { continue };
-        let (name, child) = (&job.name, &state.tenant(child).name);
+        let name = &job.name;
+        let child = &state.tenant(child).name;
         if state.index.active_runs_of(instance).next().is_some() {
             return Err(Rejection::InUse(format!(
                 "cannot delete job `{name}`: it has active runs in tenant `{child}`; wait for them, or cancel \

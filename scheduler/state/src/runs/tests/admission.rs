@@ -49,7 +49,8 @@ fn with_schedule(mut spec: JobSpec, change: impl FnOnce(&mut Schedule)) -> JobSp
 }
 
 fn on_events(name: &str) -> JobSpec {
-    let (names, second) = (vec!["order".to_owned()], Millis(1000));
+    let names = vec!["order".to_owned()];
+    let second = Millis(1000);
     let events =
         Events { names, files: None, queue: None, every: second, quiet: Millis(0), max_wait: second, max: 2 };
     JobSpec { events: Some(events), params: vec![Events::param()], ..job(name) }
@@ -97,8 +98,8 @@ impl Jobs {
     }
 
     fn start(&mut self, job: &str, date: Option<u64>, force: bool) -> RunHandle {
-        let (start, as_of) =
-            (Some(RequestId(self.cluster.index.into())), date.map(|date| Timestamp(date * MINUTE)));
+        let start = Some(RequestId(self.cluster.index.into()));
+        let as_of = date.map(|date| Timestamp(date * MINUTE));
         let request =
             Submit { tenant: "default".into(), job: job.into(), start, as_of, force, ..Submit::default() };
         let Reply::Submitted { run: Some(id), .. } = self.execute(Command::Submit(request)) else { panic!() };
@@ -113,7 +114,8 @@ impl Jobs {
         rerun: bool,
     ) -> u64 {
         let logical_dates = dates.into_iter().map(|date| Timestamp(date * MINUTE)).collect();
-        let (tenant, job) = ("default".into(), job.into());
+        let tenant = "default".into();
+        let job = job.into();
         let request =
             BackfillRequest { tenant, job, logical_dates, max_parallel, no_downstream: false, rerun };
         let Reply::BatchStarted { id } = self.execute(Command::Backfill(request)) else { panic!() };
@@ -121,8 +123,8 @@ impl Jobs {
     }
 
     fn retry(&mut self, run: RunHandle, from: &[&str]) -> Reply {
-        let (run, from) =
-            (self.cluster.state.run(run).id, from.iter().map(|task| (*task).to_owned()).collect());
+        let run = self.cluster.state.run(run).id;
+        let from = from.iter().map(|task| (*task).to_owned()).collect();
         self.execute(Command::RetryRun(RetryRun {
             run,
             from,
@@ -286,8 +288,10 @@ fn runs_requested_at_the_same_time_each_trigger_downstream_jobs() {
 fn skipped_run_still_triggers_downstream_jobs() {
     let mut jobs =
         Jobs::new([scheduled("a", 1, Overlap::Skip), after(job("b"), &["a"], JoinPolicy::SameRun)]);
-    let (start, as_of) = (Some(RequestId(1)), Some(Timestamp((START + 1) * MINUTE)));
-    let (tenant, job) = ("default".into(), "a".into());
+    let start = Some(RequestId(1));
+    let as_of = Some(Timestamp((START + 1) * MINUTE));
+    let tenant = "default".into();
+    let job = "a".into();
     jobs.execute(Command::Submit(Submit {
         tenant,
         job,
@@ -308,7 +312,8 @@ fn downstream_retry_runs_the_bottom_of_a_diamond_once() {
     let first = jobs.start("a", Some(1), false);
     let drain_all = |jobs: &mut Jobs| ["a", "b", "c", "d"].map(|job| jobs.drain(job).len());
     assert_eq!(drain_all(&mut jobs), [1; 4]);
-    let (run, from) = (jobs.cluster.state.run(first).id, vec!["t".into()]);
+    let run = jobs.cluster.state.run(first).id;
+    let from = vec!["t".into()];
     jobs.execute(Command::RetryRun(RetryRun { run, from, current: false, downstream: true, repair: None }));
     assert_eq!(drain_all(&mut jobs), [1; 4]);
 }
@@ -345,8 +350,9 @@ fn run_with_its_own_parameters_does_not_settle_the_date_or_the_health() {
     jobs.minutes(1);
     jobs.end_next("a", BAD);
     for (key, as_of) in [(1, None), (2, Some(Timestamp((START + 2) * MINUTE)))] {
-        let (tenant, job, params) =
-            ("default".into(), "a".into(), [(Events::param().name, "one".into())].into());
+        let tenant = "default".into();
+        let job = "a".into();
+        let params = [(Events::param().name, "one".into())].into();
         let start = Some(RequestId(key));
         jobs.execute(Command::Submit(Submit { tenant, job, start, as_of, params, ..Submit::default() }));
         assert_eq!(jobs.drain("a").len(), 1);
@@ -566,7 +572,8 @@ fn backfill_of_dates_before_the_retained_history_still_feeds_the_report() {
 fn date_that_succeeded_in_the_meantime_does_not_run_again() {
     let mut jobs = Jobs::new([scheduled("a", 1, Overlap::AllowAll)]);
     jobs.backfill("a", 1..=4, 1, false);
-    let (done, pending) = (jobs.start("a", Some(2), false), jobs.start("a", Some(3), false));
+    let done = jobs.start("a", Some(2), false);
+    let pending = jobs.start("a", Some(3), false);
     jobs.end(done, OK);
     jobs.end_next("a", OK);
     assert!(jobs.why("a").contains("same logical date"));
@@ -706,7 +713,8 @@ fn changing_a_policy_keeps_missed_times() {
 fn health_follows_the_newest_logical_date() {
     let mut jobs = Jobs::new([scheduled("a", 1, Overlap::AllowAll)]);
     jobs.minutes(2);
-    let (older, _) = (jobs.end_next("a", BAD), jobs.end_next("a", BAD));
+    let older = jobs.end_next("a", BAD);
+    let _ = jobs.end_next("a", BAD);
     jobs.start("a", Some(5), false);
     jobs.retry(older, &[]);
     jobs.drain("a");

@@ -25,11 +25,13 @@ struct Scenario {
 
 impl Scenario {
     fn of(tasks: Vec<TaskSpec>) -> Scenario {
-        let (mut cluster, mut node) = (Cluster::new(), test_node("n1"));
+        let mut cluster = Cluster::new();
+        let mut node = test_node("n1");
         let executor = node.facts.executors[&ExecutorKind::Fake].clone();
         node.facts.executors.insert(ExecutorKind::Transfer, executor);
         cluster.execute(Command::RegisterNode(node));
-        let (node, run) = (cluster.state.node_named("n1").unwrap(), cluster.run(test_job("j", tasks)));
+        let node = cluster.state.node_named("n1").unwrap();
+        let run = cluster.run(test_job("j", tasks));
         Scenario { cluster, node, run }
     }
 
@@ -99,7 +101,8 @@ fn marked_array_counts_as_one_task() {
     let mut scenario = Scenario::of(vec![array(2), test_task("next", &[0])]);
     scenario.end(0, 0, OK);
     scenario.end(0, 1, BAD);
-    let (run, task) = (scenario.cluster.state.run(scenario.run).id, "array".to_owned());
+    let run = scenario.cluster.state.run(scenario.run).id;
+    let task = "array".to_owned();
     scenario.cluster.execute(Command::MarkTask(MarkTask { run, task, succeeded: true, note: String::new() }));
     assert_eq!(scenario.states(), [Succeeded, Open]);
 }
@@ -113,8 +116,8 @@ fn skipped_task_does_not_hide_failure_in_array() {
     ] {
         let wait =
             TaskSpec { program: ProgramSpec::Wait(Wait { skips: true, ..Wait::until(vec![]) }), ..array(2) };
-        let (alert, load) =
-            (when(Trigger::OneFailed, "alert", &[0]), when(Trigger::OneSuccess, "load", &[0]));
+        let alert = when(Trigger::OneFailed, "alert", &[0]);
+        let load = when(Trigger::OneSuccess, "load", &[0]);
         let mut scenario = Scenario::of(vec![wait, alert, load]);
         for (index, result) in (0..).zip(results) {
             scenario.end(0, index, result);
@@ -130,7 +133,8 @@ fn reader_of_outputs_waits_for_whole_array() {
     let indirect = TaskSpec { count, ..test_task("indirect", &[2]) };
     let mut scenario =
         Scenario::of(vec![array(2), direct, when(Trigger::OneSuccess, "early", &[0]), indirect]);
-    let (first, second) = (scenario.place(0, 0).unwrap(), scenario.place(0, 1).unwrap());
+    let first = scenario.place(0, 0).unwrap();
+    let second = scenario.place(0, 1).unwrap();
     scenario.cluster.end_with_output(second, OK, "file=b\n");
     scenario.end(2, 0, OK);
     assert_eq!(scenario.states(), [Open, Waiting, Succeeded, Waiting]);

@@ -119,7 +119,8 @@ impl Fixture {
     }
 
     fn retry_from(&mut self, task: &str) -> Result<(), String> {
-        let (run, from) = (self.cluster.state.run(self.run).id, vec![task.to_owned()]);
+        let run = self.cluster.state.run(self.run).id;
+        let from = vec![task.to_owned()];
         self.execute(Command::RetryRun(RetryRun {
             run,
             from,

@@ -155,7 +155,9 @@ fn manual_run_validates_params_and_sets_logical_date() {
     cluster.execute(submit(spec, None));
     let mut start = |params: &[(&str, &str)], key| {
         let params = params.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
-        let (tenant, job, start) = ("default".into(), "s".into(), Some(RequestId(key)));
+        let tenant = "default".into();
+        let job = "s".into();
+        let start = Some(RequestId(key));
         let as_of = Some(Timestamp(5000));
         cluster.execute(Command::Submit(Submit { tenant, job, start, params, as_of, ..Submit::default() }))
     };

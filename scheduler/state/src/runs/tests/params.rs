@@ -16,7 +16,8 @@ const SHARDS: &str = "params: { n: { type: integer, default: 2 } }
 tasks: [{ name: t, count: '${params.n}', exec: { command: [x] } }]";
 
 fn cluster_with(jobs: &[(&str, &str)]) -> Cluster {
-    let (mut cluster, mut node) = (Cluster::new(), test_node("n1"));
+    let mut cluster = Cluster::new();
+    let mut node = test_node("n1");
     node.facts.executors.insert(ExecutorKind::Exec, node.facts.executors[&ExecutorKind::Fake].clone());
     cluster.execute(Command::RegisterNode(node));
     for (name, fields) in jobs {

@@ -58,7 +58,8 @@ fn permit_is_released_however_the_attempt_ends() {
 fn runs_of_different_jobs_take_turns_oldest_first() {
     let mut cluster = Cluster::new();
     cluster.set_semaphore("db", 1);
-    let (node, holder) = (cluster.node("n0"), cluster.run(task_lock("loader")));
+    let node = cluster.node("n0");
+    let holder = cluster.run(task_lock("loader"));
     let attempt = cluster.place(cluster.task(holder, 0, 0), node).unwrap();
     let runs = ["a", "b", "b", "a", "c", "a"].map(|name| cluster.run(run_lock(name)));
     let why = cluster.state.run_wait_reason(cluster.state.run(runs[0])).unwrap().to_string();

@@ -72,7 +72,8 @@ fn wait_timeout_skips_downstream_if_configured() {
     let wait = |skips| {
         let subject = Template::literal("/in/_SUCCESS");
         let condition = Condition { kind: ConditionKind::Exists, subject, settings: Vec::new() };
-        let (every, timeout) = (Millis(1000), Some(Millis(5000)));
+        let every = Millis(1000);
+        let timeout = Some(Millis(5000));
         let program = ProgramSpec::Wait(Wait {
             conditions: vec![condition],
             every,
@@ -83,7 +84,8 @@ fn wait_timeout_skips_downstream_if_configured() {
         TaskSpec { program, retry: Wait::default_retry(), ..test_task("ready", &[]) }
     };
     for (skips, code, ended) in [(true, 80, Skipped), (true, 77, Failed), (false, 80, Failed)] {
-        let (mut cluster, mut node) = (Cluster::new(), test_node("n1"));
+        let mut cluster = Cluster::new();
+        let mut node = test_node("n1");
         let executor = node.facts.executors[&ExecutorKind::Fake].clone();
         node.facts.executors.insert(ExecutorKind::Transfer, executor);
         cluster.execute(Command::RegisterNode(node));
@@ -202,7 +204,8 @@ fn marking_last_failure_succeeded_makes_run_succeed() {
     let node = cluster.state.node_named("n1").unwrap();
     let run = cluster.run(test_job("j", vec![test_task("a", &[])]));
     end(&mut cluster, run, 0, node, BAD);
-    let (id, note) = (cluster.state.run(run).id, String::new());
+    let id = cluster.state.run(run).id;
+    let note = String::new();
     cluster.execute(Command::MarkTask(MarkTask { run: id, task: "a".into(), succeeded: true, note }));
     assert_eq!(cluster.result_of(run), Some(OK));
 }
@@ -230,7 +233,8 @@ fn mark_resumes_cancelled_run() {
     let node = cluster.node("n1");
     let run = cluster.run(test_job("j", vec![test_task("a", &[]), test_task("b", &[0])]));
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
-    let (id, note) = (cluster.state.run(run).id, String::new());
+    let id = cluster.state.run(run).id;
+    let note = String::new();
     cluster.execute(Command::CancelRun { run: id, skip_finally: false });
     cluster.end(attempt, EndReason::FailedSignal(15));
     cluster.execute(Command::MarkTask(MarkTask { run: id, task: "a".into(), succeeded: true, note }));

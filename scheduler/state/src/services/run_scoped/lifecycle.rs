@@ -129,7 +129,8 @@ pub(crate) fn check_stall(cx: &mut Change<'_>, handle: RunHandle, before: u32, c
     let Some(unplaced) = unplaced.filter(|_| is_idle && !cx.state.is_frozen()) else {
         return arm_stall_check(cx, handle, progress, 0);
     };
-    let (checks, timeout) = (if progress == before { checks } else { 0 }, cx.state.stall_timeout(run));
+    let checks = if progress == before { checks } else { 0 };
+    let timeout = cx.state.stall_timeout(run);
     if u64::from(checks) * stall_check_interval(cx, run).0 < timeout.0 {
         return arm_stall_check(cx, handle, progress, checks + 1);
     }

@@ -156,8 +156,8 @@ impl Pipeline {
     }
 
     fn retry(&mut self, from: &[&str]) -> Reply {
-        let (run, from) =
-            (self.cluster.state.run(self.run).id, from.iter().map(|name| (*name).to_owned()).collect());
+        let run = self.cluster.state.run(self.run).id;
+        let from = from.iter().map(|name| (*name).to_owned()).collect();
         self.cluster.execute(Command::RetryRun(RetryRun {
             run,
             from,
@@ -372,7 +372,8 @@ proptest! {
 /// Checks that a new attempt has the services that it requires, and that a handler outlives them all.
 fn assert_services_match(pipeline: &Pipeline, attempt: AttemptHandle) {
     let state = &pipeline.cluster.state;
-    let (run, step) = (state.run(pipeline.run), state.step_of_attempt(attempt));
+    let run = state.run(pipeline.run);
+    let step = state.step_of_attempt(attempt);
     let services = run_services(state, run).unwrap();
     for service in services.members(services.required_by(step.position)).map(|at| state.step(run.step(at))) {
         let is_up = service.state == StepState::Open && service.was_ready && !service.released;

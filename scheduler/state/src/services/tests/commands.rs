@@ -30,7 +30,8 @@ fn commands_that_do_not_apply_are_rejected() {
     let mut world = World::new(1, web("v1", 1));
     world.deploy(web("v2", 1));
     let [finished, run] = [0, 1].map(|run| world.cluster.state.run(RunHandle(run)).id);
-    let (tenant, job) = (|| "default".to_owned(), || "web".to_owned());
+    let tenant = || "default".to_owned();
+    let job = || "web".to_owned();
     let control = |action| Command::ControlService { tenant: tenant(), service: job(), action };
     let backfill = BackfillRequest {
         tenant: tenant(),

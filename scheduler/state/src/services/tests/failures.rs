@@ -16,7 +16,8 @@ fn a_crash_loop_is_reported_once_and_does_not_grow_the_state() {
         world.cluster.end(world.attempts()[0], EndReason::FailedExit(code));
         world.run_for(30);
     }
-    let (state, instance) = (&world.cluster.state, world.status().instances.remove(0));
+    let state = &world.cluster.state;
+    let instance = world.status().instances.remove(0);
     assert_eq!((state.tables.attempts().len(), instance.restarts), (10, 100));
     assert_eq!(last_exit(state, instance.run), Some(&EndReason::FailedExit(100)));
     assert!(matches!(world.notifications()[..], [NotificationEvent::CrashLoop { index: 0, .. }]));
@@ -126,7 +127,8 @@ fn a_singleton_waits_for_its_disconnect_timeout_and_a_volume_for_its_node() {
         world.partition(0);
         world.run_for(600);
         assert_eq!(world.phases(), [Phase::Lost]);
-        let (node, disconnected_for) = (NodeHandle(0), Millis::from_secs(3_600));
+        let node = NodeHandle(0);
+        let disconnected_for = Millis::from_secs(3_600);
         let epoch = world.cluster.state.node(node).epoch;
         world.cluster.execute(Command::AbandonAttempts { node, epoch, disconnected_for });
         world.run_for(1);

@@ -60,7 +60,8 @@ fn new_secret(tenant: &str, number: u32) -> Command {
 }
 
 fn new_token(tenant: &str, number: u32) -> Command {
-    let (name, hash) = (format!("t{number}"), TokenHash(number.into()));
+    let name = format!("t{number}");
+    let hash = TokenHash(number.into());
     Command::CreateToken(TokenSpec {
         tenant: tenant.into(),
         name,
@@ -86,7 +87,8 @@ impl Cluster {
         resource: SharedResource,
         command: impl Fn(&str, u32) -> Command,
     ) -> Vec<(&'static str, u32)> {
-        let (mut accepted, mut numbers) = (Vec::new(), 1..2_000);
+        let mut accepted = Vec::new();
+        let mut numbers = 1..2_000;
         for tenant in FAMILY.into_iter().rev() {
             loop {
                 let number = numbers.next().expect("the share is finite");
@@ -192,7 +194,8 @@ fn resource_names_of_jobs_never_keep_a_node_out_and_are_freed() {
 #[test]
 fn pending_events_count_toward_the_memory_share() {
     let mut cluster = cluster();
-    let (names, second) = (vec!["order".to_owned()], Millis(1000));
+    let names = vec!["order".to_owned()];
+    let second = Millis(1000);
     let events =
         Events { names, files: None, queue: None, every: second, quiet: Millis(0), max_wait: second, max: 2 };
     for tenant in FAMILY.into_iter().chain(["good"]) {
@@ -203,7 +206,8 @@ fn pending_events_count_toward_the_memory_share() {
         cluster.accepts(Command::PauseJob { tenant: tenant.into(), job: "small".into(), pause });
     }
     let emit = |tenant: &str, number: u32| {
-        let (name, data) = ("order".into(), "x".repeat(4_000));
+        let name = "order".into();
+        let data = "x".repeat(4_000);
         Command::Emit(Emit { tenant: tenant.into(), name, id: number.to_string(), data })
     };
     cluster.fill(SharedResource::Memory, emit);

@@ -44,7 +44,8 @@ impl<K: Handle> HandleSet<K> {
     /// Iterates over the handles in a range, in order. The cost does not depend on the width of the range.
     pub fn range(&self, handles: Range<K>) -> impl Iterator<Item = K> + '_ {
         let Range { start, end } = handles;
-        let (start, end): (u64, u64) = (start.into(), end.into());
+        let start: u64 = start.into();
+        let end: u64 = end.into();
         self.words
             .range(start / BITS..end.div_ceil(BITS))
             .flat_map(move |(at, word)| {
@@ -95,7 +96,8 @@ mod tests {
 
     #[test]
     fn range_skips_absent_handles() {
-        let (mut set, far) = (HandleSet::default(), TaskHandle(1 << 60));
+        let mut set = HandleSet::default();
+        let far = TaskHandle(1 << 60);
         set.insert(far);
         assert!(set.range(TaskHandle(0)..TaskHandle(1 << 61)).eq([far]));
     }
@@ -107,7 +109,8 @@ mod tests {
             start in 0u64..3_000,
             length in 0u64..500,
         ) {
-            let (mut set, mut model) = (HandleSet::default(), BTreeSet::new());
+            let mut set = HandleSet::default();
+            let mut model = BTreeSet::new();
             for (number, insert) in steps {
                 let handle = TaskHandle(number);
                 if insert {

@@ -73,7 +73,8 @@ impl Evaluator<'_> {
         after: Timestamp,
         until: Timestamp,
     ) -> (Option<SkippedRange>, Option<Timestamp>) {
-        let (mut range, mut next) = (None, self.next(when, owner, after));
+        let mut range = None;
+        let mut next = self.next(when, owner, after);
         while let Some(at) = next.filter(|at| *at <= until && (self.left() > 0 || range.is_none())) {
             add(&mut range, at);
             next = self.next(when, owner, at);
@@ -91,7 +92,9 @@ impl Evaluator<'_> {
         updated: Timestamp,
         max: usize,
     ) -> (Vec<FireDecision>, Option<Timestamp>) {
-        let (now, rule, spent_before) = (self.now, schedule.catch_up, self.spent);
+        let now = self.now;
+        let rule = schedule.catch_up;
+        let spent_before = self.spent;
         let (runs_max, window) = match rule.missed {
             Missed::Skip => (1, rule.window.or(Some(MISFIRE_GRACE))),
             Missed::Latest => (1, rule.window),

@@ -27,7 +27,9 @@ pub fn intervals(state: &State, calendar: &mut dyn Calendar) -> Vec<RunInterval>
     let runs = state.index().runs_without_interval().iter().copied();
     let runs = runs.filter(|run| store::has_memory(state, state.job(state.run(*run).job).tenant));
     let tenants = shortest_first(runs, |run| state.owner_of_run(run));
-    let (mut intervals, mut times, first) = (Vec::new(), 0, calendar.evaluations());
+    let mut intervals = Vec::new();
+    let mut times = 0;
+    let first = calendar.evaluations();
     for (served, runs) in tenants.iter().enumerate() {
         let until = intervals.len() + (RUNS_MAX - intervals.len()).div_ceil(tenants.len() - served);
         let limit = (calendar.evaluations() + EVALUATIONS_MAX).min(first + COMMAND_EVALUATIONS_MAX);
@@ -144,7 +146,9 @@ impl<'a> ScheduledDates<'a> {
 
 /// Returns `None` if this release cannot evaluate one of the schedules.
 fn interval_of(state: &State, calendar: &mut dyn Calendar, run: &Run) -> Option<Interval> {
-    let (job, spec, until) = (state.job(run.job), state.spec(run.spec), run.logical_date);
+    let job = state.job(run.job);
+    let spec = state.spec(run.spec);
+    let until = run.logical_date;
     // Use the schedule that the run was created under, so that editing it does not move the interval.
     let past =
         job.past_schedules.iter().find(|past| past.until > run.created).and_then(|past| past.when.as_ref());
@@ -160,7 +164,8 @@ fn interval_of(state: &State, calendar: &mut dyn Calendar, run: &Run) -> Option<
     let from = previous_time(&mut next_after, end)
         .or_else(|| Some(end - next_after(end)?.since(end)))
         .unwrap_or(job.created.min(until));
-    let (mut times, mut room) = (Vec::new(), Interval::TIMES_MAX + 1);
+    let mut times = Vec::new();
+    let mut room = Interval::TIMES_MAX + 1;
     for name in &spec.after.as_ref()?.jobs {
         let mut of_job = Vec::new();
         if let Some(upstream) = state.job_named(job.tenant, name) {
@@ -203,7 +208,8 @@ fn scheduled_times(
     let current = state.spec(job.spec).schedule.as_ref().map(|schedule| &schedule.when);
     let past = job.past_schedules.iter().map(|past| (past.when.as_ref().or(current), past.until));
     let periods = [(current, job.created)].into_iter().chain(past).chain([(current, Timestamp::MAX)]);
-    let (mut times, mut start) = (Vec::new(), from);
+    let mut times = Vec::new();
+    let mut start = from;
     for (when, end) in periods {
         if let Some(when) = when.filter(|_| start < end.min(until)) {
             let owner = state.schedule_owner(job.tenant, &job.name, when);

@@ -89,7 +89,8 @@ pub(crate) fn enqueue_polled_events(cx: &mut Change<'_>, run: RunHandle) {
         return;
     };
     let capacity = tenant_capacity_left(cx, cx.state.job(job).tenant).min(queue_capacity_left(cx, job));
-    let (poller, is_current) = (run.job, run.spec == cx.state.job(run.job).spec);
+    let poller = run.job;
+    let is_current = run.spec == cx.state.job(run.job).spec;
     cx.spend_on_reads(event_queues_of(cx, cx.state.job(job).tenant).count());
     match events_of(cx.state, job).and_then(|events| events.queue.as_ref()) {
         None => enqueue_files(cx, job, poller, &outputs, capacity),
@@ -199,7 +200,8 @@ pub(crate) fn check_not_poller(cx: &Change<'_>, spec: &JobSpec) -> Result<(), Re
 /// `events`, this can fail after modifying the state, so the caller must roll back.
 pub(crate) fn sync_event_queue(cx: &mut Change<'_>, spec: &JobSpec) -> Result<(), Rejection> {
     let job = runs::resolve_job(cx, &spec.tenant, &spec.name)?;
-    let (queue, tenant) = (cx.state.event_queue(job), cx.state.job(job).tenant);
+    let queue = cx.state.event_queue(job);
+    let tenant = cx.state.job(job).tenant;
     match (spec.events.as_ref().filter(|_| !spec.is_template()), queue) {
         (None, None) => return Ok(()),
         (None, Some(_)) => remove_event_queue(cx, job),
@@ -230,7 +232,8 @@ pub(crate) fn sync_event_queue(cx: &mut Change<'_>, spec: &JobSpec) -> Result<()
     if !cx.state.job(job).enabled {
         return Ok(());
     }
-    let (tenant, job) = (poller.tenant.clone(), poller.name.clone());
+    let tenant = poller.tenant.clone();
+    let job = poller.name.clone();
     runs::register_and_start(cx, Submit { tenant, job, spec: Some(Arc::new(poller)), ..Submit::default() })
         .map(drop)
 }
@@ -294,7 +297,9 @@ fn add_trigger_event(cx: &mut Change<'_>, job: JobHandle, name: &str, id: &str, 
         queue.next += 1;
         queue.next - 1
     });
-    let (name, id, at) = (name.to_owned(), id.to_owned(), store::unique_timestamp(cx));
+    let name = name.to_owned();
+    let id = id.to_owned();
+    let at = store::unique_timestamp(cx);
     let event = TriggerEvent { name, id, data: data.to_owned(), at, received: cx.now, run: None };
     tables::trigger_events::insert(cx.state, (job, number), event);
     recheck_event_queue(cx, job);

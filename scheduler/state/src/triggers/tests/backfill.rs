@@ -17,7 +17,8 @@ fn job() -> JobSpec {
 
 fn backfill(cluster: &mut Cluster, logical_dates: &[u64], max_parallel: u32) -> Reply {
     let logical_dates = logical_dates.iter().map(|&at| Timestamp(at)).collect();
-    let (tenant, job) = ("default".into(), "s".into());
+    let tenant = "default".into();
+    let job = "s".into();
     cluster.execute(Command::Backfill(BackfillRequest {
         tenant,
         job,

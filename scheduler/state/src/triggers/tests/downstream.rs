@@ -41,7 +41,9 @@ impl Jobs {
     fn run(&mut self, job: &str, logical_date: u64, reason: EndReason) {
         self.keys += 1;
         let start = Some(RequestId(self.keys));
-        let (tenant, job, as_of) = ("default".into(), job.into(), Some(Timestamp(logical_date)));
+        let tenant = "default".into();
+        let job = job.into();
+        let as_of = Some(Timestamp(logical_date));
         let submit = Submit { tenant, job, start, as_of, ..Submit::default() };
         let Reply::Submitted { run: Some(id), .. } = self.cluster.execute(Command::Submit(submit)) else {
             panic!()
@@ -62,7 +64,8 @@ impl Jobs {
     }
 
     fn retry(&mut self, run: RunHandle, from: &[&str], downstream: bool) {
-        let (run, current) = (self.cluster.state.run(run).id, false);
+        let run = self.cluster.state.run(run).id;
+        let current = false;
         let from = from.iter().map(|task| (*task).to_owned()).collect();
         let retry = Command::RetryRun(RetryRun { run, from, current, downstream, repair: None });
         assert_eq!(self.cluster.execute(retry), Reply::Done);
@@ -178,7 +181,8 @@ fn triggers_on_upstream_failure() {
         let Reply::Submitted { job, .. } = reply else { panic!("{reply:?}") };
         job
     };
-    let (repair, clean) = (add("repair", UpstreamResult::Failed), add("clean", UpstreamResult::Ended));
+    let repair = add("repair", UpstreamResult::Failed);
+    let clean = add("clean", UpstreamResult::Ended);
     jobs.run("a", 100, OK);
     jobs.run("a", 200, BAD);
     assert_eq!((jobs.logical_dates_of(repair), jobs.logical_dates_of(clean)), (vec![200], vec![100, 200]));
@@ -225,7 +229,8 @@ fn active_downstream_run_restarts_after_upstream_retry() {
     let mut jobs = Jobs::new();
     jobs.add("c", Some((&["a"], JoinPolicy::SameRun)), None);
     jobs.run("a", 100, OK);
-    let (first, run) = (jobs.run_of("a"), jobs.run_of("c"));
+    let first = jobs.run_of("a");
+    let run = jobs.run_of("c");
     jobs.retry(first, &["t"], true);
     jobs.end(first, OK);
     assert!(jobs.cluster.state.run(run).outdated);
@@ -250,7 +255,8 @@ fn downstream_retry_reruns_dependent_runs_transitively() {
     let state = &jobs.cluster.state;
     let parent = state.job_named(state.tenant_named("default").unwrap(), "a").unwrap();
     let first = run_of(&jobs, parent);
-    let (id, from) = (jobs.cluster.state.run(first).id, vec!["t".to_owned()]);
+    let id = jobs.cluster.state.run(first).id;
+    let from = vec!["t".to_owned()];
     jobs.cluster.execute(Command::RetryRun(RetryRun {
         run: id,
         from,

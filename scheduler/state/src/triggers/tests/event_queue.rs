@@ -19,7 +19,9 @@ use crate::testing::{Cluster, submit};
 const SECOND: Millis = Millis(1000);
 
 fn job(change: impl FnOnce(&mut Events)) -> JobSpec {
-    let (names, quiet, max_wait) = (vec!["order".to_owned()], Millis(0), Millis::from_secs(300));
+    let names = vec!["order".to_owned()];
+    let quiet = Millis(0);
+    let max_wait = Millis::from_secs(300);
     let mut events = Events { names, files: None, queue: None, every: SECOND, quiet, max_wait, max: 100 };
     change(&mut events);
     JobSpec {
@@ -199,7 +201,8 @@ fn file_poller_follows_job_lifecycle_and_deduplicates_files() {
     ));
     cluster.sleep(SECOND);
     cluster.fire_all();
-    let (tenant, job) = ("default".to_owned(), "load".to_owned());
+    let tenant = "default".to_owned();
+    let job = "load".to_owned();
     cluster.execute(Command::StopJob { tenant: tenant.clone(), job: job.clone() });
     assert!(cluster.active().is_empty());
     assert_eq!(cluster.execute(Command::DeleteJob { tenant, job }), Reply::Done);

@@ -100,8 +100,8 @@ async fn expensive_validations_do_not_stall_other_tenants() {
     assert!(job_spec::from_proto(spec.clone()).unwrap().schedule.is_some());
     let mut flood = JoinSet::new();
     for _ in 0..100 {
-        let (mut viewer, request) =
-            (viewer.clone(), v1::ValidateRequest { spec: Some(spec.clone()), stale_ok: true });
+        let mut viewer = viewer.clone();
+        let request = v1::ValidateRequest { spec: Some(spec.clone()), stale_ok: true };
         flood.spawn(async move { while viewer.validate(request.clone()).await.is_ok() {} });
     }
     let work = async {

@@ -152,7 +152,8 @@ async fn serve(member: Member) -> Result<()> {
         runtime: tokio::runtime::Handle::current(),
         shutdown: shutdown.clone(),
     };
-    let (forwarder, metrics) = (Arc::new(Forwarder::default()), Arc::new(Metrics::default()));
+    let forwarder = Arc::new(Forwarder::default());
+    let metrics = Arc::new(Metrics::default());
     let deps = Deps {
         initial: Tally::default(),
         observer: (),
@@ -208,7 +209,9 @@ async fn propose(
     let start = Arc::new(Semaphore::new(0));
     let mut proposers = tokio::task::JoinSet::new();
     for proposer in 0..in_flight {
-        let (handle, done, rejected) = (handle.clone(), Arc::clone(&done), Arc::clone(&rejected));
+        let handle = handle.clone();
+        let done = Arc::clone(&done);
+        let rejected = Arc::clone(&rejected);
         let start = Arc::clone(&start);
         let data = Bytes::from(vec![u8::try_from(proposer % 251).expect("less than 251"); PROPOSAL_BYTES]);
         proposers.spawn(async move {
@@ -242,7 +245,8 @@ async fn propose(
         latencies.extend(more?);
     }
     let seconds = started.elapsed().as_secs_f64();
-    let (done, rejected) = (done.load(Ordering::Relaxed), rejected.load(Ordering::Relaxed));
+    let done = done.load(Ordering::Relaxed);
+    let rejected = rejected.load(Ordering::Relaxed);
     if rejected * 10 > done {
         bail!("{rejected} proposals were rejected and {done} succeeded: the leader changed or is overloaded");
     }

@@ -59,12 +59,14 @@ pub(super) fn run(report: &mut Report, home: &Path, size: Size) -> Result<()> {
     let transfer = std::env::current_exe()?.with_file_name("berth-transfer");
     for [name, peer, from, to] in CASES {
         fs::write(spec_dir.join("order"), format!("from {from}\nto {to}\n"))?;
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        let mut ours = Vec::new();
+        let mut theirs = Vec::new();
         for _ in 0..ROUNDS {
             ours.push(timed(Command::new(&transfer).arg(&spec_dir).current_dir(home))?);
             theirs.push(script(peer)?);
         }
-        let (ours, theirs) = (median(ours), median(theirs));
+        let ours = median(ours);
+        let theirs = median(theirs);
         let peer = Baseline::from_seconds("Python", theirs / f64::from(documents));
         report.target(Row::rate(name, f64::from(documents) / ours, &peer), SCRIPT_RATIO);
 

@@ -45,7 +45,8 @@ impl Server {
     pub(super) fn start(command: impl FnOnce(u16) -> Command) -> Result<Server> {
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let child = command(port).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        let (server, started) = (Server { child, port }, Instant::now());
+        let server = Server { child, port };
+        let started = Instant::now();
         while TcpStream::connect(("127.0.0.1", port)).is_err() {
             ensure!(started.elapsed() < START_TIMEOUT, "timed out waiting for the store to start");
             std::thread::sleep(Duration::from_millis(50));
@@ -87,7 +88,8 @@ pub(super) fn blobs(
         home.join("order/lake.connection"),
         format!("kind=az\naccount={ACCOUNT}\nendpoint={endpoint}\n\n{KEY}\n"),
     )?;
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for round in 0..ROUNDS {
         ours.push(copy(home, &source.display().to_string(), &format!("az://lake/ours/{round}"))?);
         let mut rclone = Command::new(&rclone);
@@ -96,7 +98,8 @@ pub(super) fn blobs(
         rclone.args(["copy", "--transfers", "16"]).arg(source).arg(format!("az:theirs/{round}"));
         theirs.push(timed(&mut rclone)?);
     }
-    let (ours, theirs) = (median(ours), median(theirs));
+    let ours = median(ours);
+    let theirs = median(theirs);
     let ratio = if is_large { RCLONE_LARGE_RATIO_MIN } else { RCLONE_SMALL_RATIO_MIN };
     let row = Row::time(&format!("{name} to blob storage"), ours, &Baseline::from_seconds("rclone", theirs));
     report.limit(row, theirs / ratio);
@@ -151,7 +154,8 @@ pub(super) fn tables(report: &mut Report, home: &Path, size: Size) -> Result<()>
     let select =
         format!("SELECT n, 'customer ' || n, n * 1.5 % 100000, now() FROM generate_series(1, {rows}) n");
     sql("crm", &format!("INSERT INTO orders {select}"))?;
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..ROUNDS {
         sql("dwh", "TRUNCATE orders")?;
         ours.push(copy(home, "pg://crm/orders", "pg://dwh/orders")?);
@@ -161,7 +165,8 @@ pub(super) fn tables(report: &mut Report, home: &Path, size: Size) -> Result<()>
         let mut piped = Command::new("sh");
         theirs.push(timed(piped.args(["-c", script, "sh"]).arg(&programs).args([url("crm"), url("dwh")]))?);
     }
-    let (ours, theirs) = (median(ours), median(theirs));
+    let ours = median(ours);
+    let theirs = median(theirs);
     let row =
         Row::time("table in one transaction", ours, &Baseline::from_seconds("pg_dump and psql", theirs));
     report.limit(row, theirs / PSQL_RATIO_MIN);

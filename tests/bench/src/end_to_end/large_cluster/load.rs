@@ -85,7 +85,8 @@ impl Load {
         let array = |name: &str| TaskSpec { name: name.into(), ..backlog.tasks[0].clone() };
         backlog.tasks = ["a", "b", "c", "d"].map(array).into();
         let backlog = self.start(backlog).await?;
-        let (started, started_ms) = (Instant::now(), Now::read().wall.0);
+        let started = Instant::now();
+        let started_ms = Now::read().wall.0;
         let due = (0..u32::MAX).map(|number| (number, Duration::from_secs_f64(f64::from(number) / rate)));
         let submits = stream::iter(due.take_while(|(_, due)| *due < duration)).map(async |(number, due)| {
             sleep_until(started + due).await;

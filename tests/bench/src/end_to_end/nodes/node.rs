@@ -49,7 +49,8 @@ impl Node {
         credentials: Credentials,
         sessions: Arc<AtomicUsize>,
     ) -> Result<Node> {
-        let (now, name) = (Now::read(), format!("node-{number:04}"));
+        let now = Now::read();
+        let name = format!("node-{number:04}");
         let id = u128::from(now.wall.0) << 64 | u128::from(number);
         let paths = Paths { data_dir: "/data".into(), contact: "/contact".into() };
         let facts = NodeFacts {
@@ -77,7 +78,8 @@ impl Node {
             retention: Retention { attempts: 0, ..Retention::default() },
         };
         let (supervisor, journal) = Recovery::open(config, NoDisk)?.resume(Vec::new(), None, now);
-        let (world, (sink, events)) = (World::real_time(), sync_channel(EVENTS_MAX));
+        let world = World::real_time();
+        let (sink, events) = sync_channel(EVENTS_MAX);
         let effect_runner =
             EffectRunner::new(journal, vec![Box::new(FakeExecutor::simulated(world.clone(), sink))], paths);
         Ok(Node { supervisor, effect_runner, world, events, credentials, connection: None, sessions })
@@ -101,7 +103,8 @@ impl Node {
     /// Handles an input and every input that results from it.
     fn process(&mut self, input: Input) -> Result<()> {
         self.connection.take_if(|_| matches!(input, Input::Disconnected(_)));
-        let (mut inputs, now) = (VecDeque::from([input]), Now::read());
+        let mut inputs = VecDeque::from([input]);
+        let now = Now::read();
         while let Some(input) = inputs.pop_front() {
             let mut effects = Vec::new();
             for output in self.supervisor.handle(input, now) {

@@ -164,7 +164,8 @@ impl Attacker {
     async fn upload_escaping_path(&self) -> Result<()> {
         let text = format!("berth upload 1\n{} 0 644 ../../../x\0", Digest::of(b""));
         let manifest = Blob::of(text.as_bytes());
-        let (blobs, parts) = (to_proto(&[manifest]), vec![part_to_proto(manifest.range_at(0), text.into())]);
+        let blobs = to_proto(&[manifest]);
+        let parts = vec![part_to_proto(manifest.range_at(0), text.into())];
         let mut client = BlobsClient::connect(format!("http://{}", self.address)).await?;
         client
             .reserve(self.request(ReserveBlobsRequest { tenant: TENANT.into(), blobs: blobs.clone() })?)
@@ -177,8 +178,8 @@ impl Attacker {
     }
 
     fn request<T>(&self, message: T) -> Result<tonic::Request<T>> {
-        let (mut request, (secret, _)) =
-            (tonic::Request::new(message), berth_proto::bearer::split_token(&self.token));
+        let mut request = tonic::Request::new(message);
+        let (secret, _) = berth_proto::bearer::split_token(&self.token);
         request.metadata_mut().insert("authorization", format!("Bearer {secret}").parse()?);
         Ok(request)
     }

@@ -50,7 +50,8 @@ fn patroni_on_etcd() {
 async fn measure(database: &Database<'_>) -> Result<()> {
     let rounds = size(1, 5);
     for fault in [Fault::KillPrimary, Fault::KillPostmaster, Fault::PartitionPrimary, Fault::FreezePatroni] {
-        let (mut pauses, mut splits) = (Vec::new(), 0);
+        let mut pauses = Vec::new();
+        let mut splits = 0;
         for _ in 0..rounds {
             let before = database.history()?.conflicts().len();
             pauses.push(database.survive(fault).await?);

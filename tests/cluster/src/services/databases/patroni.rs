@@ -163,7 +163,8 @@ impl<'a> Database<'a> {
         let quorum = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' \
                       AND strpos(current_setting('synchronous_standby_names'), application_name) > 0";
         eventually("two synchronous replicas", || Ok(self.query(&self.primary()?, quorum)? == "2")).await?;
-        let (start, expected) = (now(), 1 + self.leader.map_or(0, |_| NODES.len()));
+        let start = now();
+        let expected = 1 + self.leader.map_or(0, |_| NODES.len());
         self.wait_for("commits from all clients", |history| {
             let writers = history
                 .commits()
@@ -219,8 +220,10 @@ impl<'a> Database<'a> {
 
     /// Injects a fault, and undoes it once writes have resumed. Returns the longest pause of writes, in seconds.
     pub(super) async fn survive(&self, fault: Fault) -> Result<f64> {
-        let (site, primary) = (&self.tenant.site, self.primary()?);
-        let (node, patroni) = (self.node_of(&primary)?, self.process(&primary, "patroni")?);
+        let site = &self.tenant.site;
+        let primary = self.primary()?;
+        let node = self.node_of(&primary)?;
+        let patroni = self.process(&primary, "patroni")?;
         let start = now();
         match fault {
             Fault::KillPrimary | Fault::KillPostmaster => {

@@ -82,7 +82,8 @@ fn switchover_update_and_drain_each_change_the_primary_once() {
             database.check()
         };
 
-        let (start, candidate) = (now(), replica()?);
+        let start = now();
+        let candidate = replica()?;
         database.patronictl("db-0", &format!("switchover --candidate {candidate} --force"))?;
         check("switchover", start, 1).await?;
         ensure!(database.primary()? == candidate);
@@ -95,8 +96,10 @@ fn switchover_update_and_drain_each_change_the_primary_once() {
             ensure!(database.query(instance, "SHOW work_mem")? == "8MB");
         }
 
-        let (start, primary) = (now(), database.primary()?);
-        let (first, second) = (database.node_of(replica()?)?, database.node_of(&primary)?);
+        let start = now();
+        let primary = database.primary()?;
+        let first = database.node_of(replica()?)?;
+        let second = database.node_of(&primary)?;
         tenant.berth(&format!("node drain {first}"))?;
         tenant.berth(&format!("node drain {second}"))?;
         tenant.berth(&format!("node drain {first} --wait"))?;
@@ -132,7 +135,8 @@ fn remote_replica_and_backup_outlive_the_service() {
         tenant.berth("job run db-backup --wait")?;
 
         database.survive(Fault::KillPrimary).await?;
-        let (replicated, remote) = (database.history()?, "host=db-remote-leader dbname=app");
+        let replicated = database.history()?;
+        let remote = "host=db-remote-leader dbname=app";
         eventually("the remote replica", || database.check_rows(&replicated, remote).map(|()| true)).await?;
         let status =
             "SELECT sync_state, flush_lag FROM pg_stat_replication WHERE application_name = 'db-remote-0'";

@@ -42,7 +42,9 @@ impl ApplyServices {
             Box::pin(compare_sources(session, &client, &checkouts, &mut specs, &mut validations)).await?;
 
         // Services may need each other to become ready, so all are submitted before any is awaited.
-        let (mut documents, mut updates, mut failures) = (Vec::new(), Vec::new(), Vec::new());
+        let mut documents = Vec::new();
+        let mut updates = Vec::new();
+        let mut failures = Vec::new();
         for (spec, validation) in specs.into_iter().zip(&validations) {
             if self.plan {
                 let (text, mut document) = Box::pin(plan(&client, &spec, validation)).await?;
@@ -51,7 +53,8 @@ impl ApplyServices {
                 documents.push(document);
                 continue;
             }
-            let (tenant, name) = (spec.parsed.job.tenant.clone(), spec.parsed.job.name.clone());
+            let tenant = spec.parsed.job.tenant.clone();
+            let name = spec.parsed.job.name.clone();
             match Box::pin(submit(session, &client, spec, validation, &checkouts, None)).await {
                 Ok((submitted, warnings)) => {
                     let outcome = if submitted.changed { "applied" } else { "unchanged" };
@@ -116,7 +119,8 @@ impl ApplyServices {
 
 /// Applies one service and waits until it is ready.
 pub(crate) async fn deploy(session: &Session, client: &Client, spec: Spec) -> Result<ServiceView, Failure> {
-    let (tenant, name) = (spec.parsed.job.tenant.clone(), spec.parsed.job.name.clone());
+    let tenant = spec.parsed.job.tenant.clone();
+    let name = spec.parsed.job.name.clone();
     let (spec, validation) =
         Batch { specs: vec![spec], ..Batch::default() }.validate(session, client).await?.remove(0);
     let (submitted, _) = Box::pin(submit(session, client, spec, &validation, &[], None)).await?;

@@ -29,8 +29,11 @@ pub(crate) struct Cassandra<'a> {
 impl Cassandra<'_> {
     pub(crate) fn start(fixture: &Fixture) -> Result<Option<Cassandra<'_>>> {
         let Some(jars) = require_variable("BERTH_TEST_CASSANDRA") else { return Ok(None) };
-        let (home, ca, port) = (&fixture.workspace, PrivateCa::new()?, free_port());
-        let (node, user) = (ca.write_server_files(home.dir())?, ca.issue("user")?);
+        let home = &fixture.workspace;
+        let ca = PrivateCa::new()?;
+        let port = free_port();
+        let node = ca.write_server_files(home.dir())?;
+        let user = ca.issue("user")?;
         home.write("node.pem", [fs::read(node.key)?, fs::read(node.certificate)?].concat())?;
         home.write("client.pem", format!("{}{}", user.key, user.certificate))?;
         home.write("logback.xml", LOGBACK)?;
@@ -49,7 +52,8 @@ impl Cassandra<'_> {
         let mut python = Command::new(&fixture.python);
         python.args(["-c", include_str!("client.py"), &port.to_string()]).current_dir(home.dir());
         let client = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?.into();
-        let (tls, key) = (ca.setting() + &user.setting(), &user.key);
+        let tls = ca.setting() + &user.setting();
+        let key = &user.key;
         let connection = format!(
             "kind=cassandra\nendpoint=127.0.0.1:{port}/shop\naccount=cassandra\n{tls}\ncassandra\n{key}"
         );
@@ -75,7 +79,8 @@ impl Cassandra<'_> {
 
     /// Runs a statement, and returns one line for each row, with spaces between the values.
     pub(crate) fn cql(&self, statement: &str) -> Result<String> {
-        let (mut client, mut reply) = (self.client.borrow_mut(), String::new());
+        let mut client = self.client.borrow_mut();
+        let mut reply = String::new();
         writeln!(client.stdin.as_mut().context("no stdin")?, "{}", serde_json::to_string(statement)?)?;
         BufReader::new(client.stdout.as_mut().context("no stdout")?).read_line(&mut reply)?;
         serde_json::from_str::<Result<String, String>>(&reply)?
@@ -84,8 +89,8 @@ impl Cassandra<'_> {
 
     /// Runs a command of `cqlsh` in the workspace.
     pub(super) fn cqlsh(&self, command: &str) -> Result<String> {
-        let (home, mut cqlsh) =
-            (self.fixture.workspace.dir(), Command::new(self.fixture.python.with_file_name("cqlsh")));
+        let home = self.fixture.workspace.dir();
+        let mut cqlsh = Command::new(self.fixture.python.with_file_name("cqlsh"));
         cqlsh.args([
             "--cqlshrc=cqlshrc",
             "--ssl",

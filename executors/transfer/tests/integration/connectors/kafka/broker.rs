@@ -23,7 +23,8 @@ pub(crate) struct Broker {
 impl Broker {
     pub(crate) fn start() -> Result<Option<Broker>> {
         let Some(jars) = require_variable("BERTH_TEST_KAFKA") else { return Ok(None) };
-        let (home, ca) = (Workspace::new()?, PrivateCa::new()?);
+        let home = Workspace::new()?;
+        let ca = PrivateCa::new()?;
         let [port, secure_port, controller, commands] = [free_port(), free_port(), free_port(), free_port()];
         let issued = ca.issue("127.0.0.1")?;
         home.write("keystore.pem", issued.key + &issued.certificate)?;

@@ -19,7 +19,8 @@ pub(crate) struct SolrServer {
 impl SolrServer {
     pub(crate) fn start() -> Result<Option<SolrServer>> {
         let Some(jars) = require_variable("BERTH_TEST_SOLR") else { return Ok(None) };
-        let (home, port) = (Workspace::new()?, free_port());
+        let home = Workspace::new()?;
+        let port = free_port();
         home.write("solr/solr.xml", "<solr/>")?;
         let mut java = Command::new("java");
         java.args(["-Xmx512m", "-XX:TieredStopAtLevel=1", "-cp"]).arg(jars.join("*"));

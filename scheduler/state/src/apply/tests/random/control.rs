@@ -73,7 +73,8 @@ pub(super) fn command(cluster: &Cluster, step: &Step) -> Option<Command> {
                 state.tables().control_attempts().iter().filter(|(_, attempt)| attempt.ended.is_none());
             let record = state.task(*live.nth(task)?.0);
             let step = state.step(record.step);
-            let (run, task) = (state.run(step.run).id, state.task_spec(step).name.clone());
+            let run = state.run(step.run).id;
+            let task = state.task_spec(step).name.clone();
             Command::DecideApproval(DecideApproval {
                 run,
                 task,

@@ -187,7 +187,8 @@ fn declaring_name_dead_targets_replaced_host() {
 fn abandoning_attempts_spans_several_entries() {
     for dead in [false, true] {
         let mut cluster = Cluster::new();
-        let (node, other) = (cluster.node("n1"), cluster.node("n2"));
+        let node = cluster.node("n1");
+        let other = cluster.node("n2");
         let run = cluster
             .run(test_job("j", (0..4).map(|position| test_task(&format!("t{position}"), &[])).collect()));
         for position in 0..4 {
@@ -209,7 +210,8 @@ fn abandoning_attempts_spans_several_entries() {
 #[test]
 fn tasks_needing_files_of_dead_host_fail_with_reason() {
     let mut cluster = Cluster::new();
-    let (node, other) = (cluster.node("n1"), cluster.node("n2"));
+    let node = cluster.node("n1");
+    let other = cluster.node("n2");
     let env = vec![("DIR".to_owned(), Template::parse("${run.dir}").unwrap())];
     let files = |name: &str, after: &[u16]| TaskSpec { env: env.clone(), ..test_task(name, after) };
     let run = cluster.run(test_job("j", vec![files("a", &[]), files("b", &[0]), test_task("c", &[])]));
@@ -263,7 +265,8 @@ fn task_fails_after_16_losses_per_day_but_drains_do_not_count() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
     let run = cluster.run(test_job("j", vec![with(Some(OnDisconnect::Replace)), test_task("b", &[])]));
-    let (lost, drained) = (cluster.task(run, 0, 0), cluster.task(run, 1, 0));
+    let lost = cluster.task(run, 0, 0);
+    let drained = cluster.task(run, 1, 0);
     let lose = |cluster: &mut Cluster, times: usize| {
         for _ in 0..times {
             let attempt = cluster.place(lost, node).unwrap();

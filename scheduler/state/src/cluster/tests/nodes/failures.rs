@@ -141,7 +141,8 @@ fn missing_binary_is_tried_on_three_nodes_and_keeps_them_healthy() {
 #[test]
 fn missing_binary_retries_elsewhere_without_counting_attempt() {
     let mut cluster = Cluster::new();
-    let (first, second) = (cluster.node("n1"), cluster.node("n2"));
+    let first = cluster.node("n1");
+    let second = cluster.node("n2");
     let (run, task) = cluster.run_of(test_task("a", &[]));
     let attempt = cluster.place(task, first).unwrap();
     cluster.end_with_source(attempt, missing_binary(), FailureSource::MissingProgram);

@@ -76,7 +76,8 @@ fn removal_revokes_the_certificate_even_after_the_name_is_reused() {
 fn revoked_node_gets_no_more_tasks() {
     let mut cluster = Cluster::new();
     let serial = cluster.join("n1", None);
-    let (node, run) = (cluster.node("n1"), cluster.run(job_of("default")));
+    let node = cluster.node("n1");
+    let run = cluster.run(job_of("default"));
     assert_eq!(cluster.change_identity("n1", IdentityChange::Revoke), Reply::Done);
     assert_eq!(cluster.state.certificate_status("n1", serial), Revoked);
     assert!(!cluster.accepts_placement(run, node));
@@ -96,7 +97,8 @@ fn binding_overrides_what_the_agent_claims() {
     let attributes: Vec<_> = attributes.map(|(name, value)| format!("{name}={value}")).collect();
     assert_eq!(attributes, ["arch=x86_64", "pool=edge", "zone=dmz"]);
 
-    let (own, foreign) = (cluster.run(job_of("acme")), cluster.run(job_of("default")));
+    let own = cluster.run(job_of("acme"));
+    let foreign = cluster.run(job_of("default"));
     assert!(!cluster.accepts_placement(foreign, node));
     let attempt = cluster.place(cluster.task(own, 0, 0), node).unwrap();
     let rebind = || IdentityChange::Bind { binding: Some(bound_to("default")) };

@@ -24,7 +24,8 @@ impl<'a> LaunchContext<'a> {
         if selection == Selection::All {
             self.budget.add_work(output.tasks() as usize)?;
         }
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut bytes = 0;
         for segment in output.segments(selection)? {
             for value in output.inline(segment)? {
                 // A run may have megabytes of outputs, so stop copying at a limit.
@@ -133,7 +134,8 @@ impl<'a> LaunchContext<'a> {
         }
         self.budget.add_work(INLINE_TASKS_MAX as usize)?;
         // The limit covers all files together, so that they leave room in the smallest budget.
-        let (mut text, bytes_max) = (String::new(), INLINE_BYTES_MAX / self.spec.files.len());
+        let mut text = String::new();
+        let bytes_max = INLINE_BYTES_MAX / self.spec.files.len();
         for segment in Self::file_values(file, output, selection)? {
             let Ok(values) = output.inline(segment) else { return Ok(None) };
             for value in values {

@@ -35,7 +35,8 @@ fn finished_array(cluster: &mut Cluster, node: NodeHandle) -> RunHandle {
     let retry = Retry { max_attempts: 2, initial: Millis(1000), ..Retry::default() };
     let array = TaskSpec { count: Count::Fixed(4), retry, ..test_task("a", &[]) };
     let run = cluster.run(test_job("j", vec![array]));
-    let (failed, succeeded) = (EndReason::FailedExit(1), EndReason::Succeeded);
+    let failed = EndReason::FailedExit(1);
+    let succeeded = EndReason::Succeeded;
     for (index, ends) in [(0, 1), (1, 2), (2, 3), (3, 1)] {
         for end in 1..=ends.min(2) {
             cluster.run_attempt(

@@ -335,7 +335,8 @@ impl Checker {
     }
 
     fn judge_starts(&mut self) {
-        let (state, model) = (&self.jobs.cluster.state, &mut self.model);
+        let state = &self.jobs.cluster.state;
+        let model = &mut self.model;
         model.running.retain(|run, _| state.run(*run).state == RunState::Active);
         let succeeded = model.succeeded.clone();
         for name in JOBS {
@@ -345,7 +346,8 @@ impl Checker {
                 if model.running.insert(handle, name).is_some() {
                     continue;
                 }
-                let (is_forced, is_retry) = (model.forced.contains(&handle), model.retried.contains(&handle));
+                let is_forced = model.forced.contains(&handle);
+                let is_retry = model.retried.contains(&handle);
                 let running = model.running.values().filter(|job| **job == name).count();
                 let limit = model.limits.get(name).map_or(usize::MAX, |limit| *limit as usize);
                 assert!(running <= limit || (is_forced && !is_retry), "too many runs of {name}: {run:?}");
