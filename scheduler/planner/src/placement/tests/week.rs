@@ -55,7 +55,7 @@ fn guarantees_are_met_within_grace_and_waits_are_explained() {
     let sums = names.map(|name| &sums[&leader.state().tenant_named(name).unwrap()]);
     assert_eq!(sums.map(|sum| sum.longest_owed_s), [0, GRACE_S, GRACE_S, GRACE_S]);
     assert!(sums[0].preempted > 0 && sums[2].preempted + sums[3].preempted == 0);
-    let used: u128 = sums.iter().map(|sum| sum.used[leader.state(&).index().resources()["cpu"]]).sum();
+    let used: u128 = sums.iter().map(|sum| sum.used[&leader.state().index().resources()["cpu"]]).sum();
     assert!(
         (23_000..=24_000).contains(&(used / u128::from(7 * 24 * HOUR_S))),
         "unused guarantees are lent: {used}"
