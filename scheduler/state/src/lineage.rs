@@ -1,4 +1,4 @@
-//! Data lineage queries. `lineage/windows.rs` maintains the underlying tables.
+//! Data lineage: datasets, their windows, staleness and repairs. The commands are in `lineage/windows.rs`.
 //!
 //! ```text
 //!   job with data ──> dataset ──> revisions: the datasets it reads

@@ -1,5 +1,5 @@
 //! The node lifecycle: `RegisterNode`, `DrainNode`, `RemoveNode` and `AdmitNode`. The submodules handle disconnected
-//! nodes, identities and pools.
+//! nodes and identities.
 
 pub(super) mod disconnect;
 pub(super) mod identity;

@@ -1,4 +1,4 @@
-//! Computes the set of windows that a repair must rebuild. A dry run shows the plan, and `apply` executes it.
+//! Computes the set of windows that a repair must rebuild. A dry run shows the plan, and `Repair` executes it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -1,5 +1,6 @@
 //! The tables that only `lineage` writes, with the indexes and charges that follow from their records.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::id::{DatasetHandle, TenantHandle};
@@ -30,7 +31,7 @@ tables! {
     123: dataset_revisions: ColdTable<(DatasetHandle, u16), Arc<DatasetRevision>> {
         /// Dependencies between datasets, as `(producer, revision of the consumer)`.
         index pub(crate) read_by: OrdSet<(DatasetHandle, RevisionId)> = |&(dataset, number), revision|
-            Vec::from_iter(revision.producers().map(|producer| (producer, RevisionId { dataset, number })));
+            BTreeSet::from_iter(revision.producers().map(|producer| (producer, RevisionId { dataset, number })));
         charge memory =
             |&(dataset, _), revision, state| Some((state.dataset(dataset).tenant, revision.memory()));
     },

@@ -127,7 +127,7 @@ impl Index {
         }
     }
 
-    /// Adds to a tenant's use of [`super::SharedResource::Memory`].
+    /// Adds to a tenant's use of [`SharedResource::Memory`].
     pub(in crate::runs) fn charge(&mut self, tenant: TenantHandle, bytes: u64) {
         self.ledger.memory.add(&self.quotas, Some(tenant), bytes);
     }
@@ -137,7 +137,7 @@ impl Index {
         self.ledger.memory.sub(&self.quotas, Some(tenant), bytes);
     }
 
-    /// Adds to a tenant's use of [`super::SharedResource::Names`].
+    /// Adds to a tenant's use of [`SharedResource::Names`].
     pub(in crate::runs) fn charge_names(&mut self, tenant: TenantHandle, names: u64) {
         self.ledger.service_names.add(&self.quotas, Some(tenant), names);
     }

@@ -1,4 +1,4 @@
-//! The size and the end of a run, which decide what it is charged and when it is compacted.
+//! The size and the end of a run. `runs/retention.rs` decides when it is compacted.
 
 use berth_types::model::{Interval, Run, RunState};
 use berth_types::time::Timestamp;

@@ -167,6 +167,7 @@ pub(crate) fn mark_outdated(cx: &mut Change<'_>, job: JobHandle, date: Timestamp
 }
 
 /// Applies a change to a job's schedule state and re-arms its timer.
+/// `change` must leave alone what the job is indexed by or charged for, unless the caller then rebuilds the index.
 pub(crate) fn update_schedule(cx: &mut Change<'_>, handle: JobHandle, change: impl FnOnce(&mut Job)) {
     let (before, after) = tables::jobs::update_unindexed(cx.state, handle, |job| {
         let before = job.due_at();

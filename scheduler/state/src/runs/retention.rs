@@ -1,5 +1,4 @@
-//! Retention: the retention settings, deletion of expired records, and compaction of finished runs and array
-//! tasks.
+//! Retention of finished runs: its settings, compaction of runs and array tasks, and expiry of summaries.
 //!
 //! Records are only ever deleted by replicated commands, so all members agree on which ones exist.
 

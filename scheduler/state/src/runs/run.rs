@@ -1,5 +1,5 @@
-//! The run lifecycle: requests, `CancelRun` and completion. The submodules handle admission, outcomes, steps,
-//! stopping, timeouts, user IDs and manual retries.
+//! The run lifecycle: requests, `CancelRun` and completion. The submodules handle steps, conditions, parameters,
+//! stopping, timeouts and user IDs.
 //!
 //! A run's ID is a hash of its cause, so a repeated request never creates a second run.
 

@@ -1,5 +1,5 @@
-//! The task and attempt lifecycle. The submodules apply placements, agent reports, node failures and volume
-//! bindings.
+//! The task and attempt lifecycle, including automatic retries. The submodules handle placements, agent reports,
+//! node failures and evictions.
 
 pub(super) mod eviction;
 mod failure;

@@ -1,6 +1,6 @@
 //! Job templates and their instances in child tenants (`docs/adr/0115`).
 //!
-//! An instance is an ordinary job with the name of its template. This module compares the two, and `apply` removes the
+//! An instance is an ordinary job with the name of its template. This module compares the two, and `instances` removes the
 //! difference. Why an instance is blocked is not stored: readers find out by reconciling it in a copy of the state.
 
 pub(super) mod instances;

@@ -1,5 +1,4 @@
-//! Reconciles services: carries out the replacement rule, and maintains the records of instances. The submodules
-//! handle commands, the health and restarts of attempts, and the progress of updates.
+//! Reconciles services: carries out the replacement rule, and maintains the records of instances.
 //!
 //! Every event that concerns a service queues one [`WorkItem::Reconcile`], whose cost is linear in its instances.
 

@@ -1,5 +1,7 @@
 //! The tables that only `services` writes, with the indexes and charges that follow from their records.
 
+use std::collections::BTreeSet;
+
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle, SessionId, StepHandle, TenantHandle};
 use berth_types::kv::{KeySpace, KvEntry, Session};
 use berth_types::model::{AttemptHealth, Service, ServiceInstance};
@@ -15,7 +17,7 @@ tables! {
     260: kept_capacity: ColdTable<StepHandle, Vec<NodeHandle>> {
         /// The steps that keep capacity on each node.
         index pub(crate) keepers: OrdSet<(NodeHandle, StepHandle)> =
-            |&step, nodes| Vec::from_iter(nodes.iter().map(|node| (*node, step)));
+            |&step, nodes| keeper_entries(step, nodes);
     },
     240: services: ColdTable<JobHandle, Service> {
         charge memory = |&job, service, state|
@@ -41,4 +43,10 @@ tables! {
     301: kv: ColdTable<(JobHandle, String), KvEntry>,
     /// The sessions of each service's instances.
     302: sessions: ColdTable<(JobHandle, SessionId), Session>,
+}
+
+/// Keeps the order of `nodes`, so that appending a node leaves the other entries alone.
+fn keeper_entries(step: StepHandle, nodes: &[NodeHandle]) -> Vec<(NodeHandle, StepHandle)> {
+    let mut seen = BTreeSet::new();
+    nodes.iter().filter(|node| seen.insert(**node)).map(|node| (*node, step)).collect()
 }

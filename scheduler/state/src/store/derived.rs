@@ -11,7 +11,7 @@ use super::table::handle_set::HandleSet;
 
 /// A collection to which each record of a table contributes some entries.
 pub(crate) trait Derived {
-    type Entry;
+    type Entry: PartialEq;
 
     /// Adds an entry. Charges need `quotas`, because they add up along the tenant tree.
     fn add_entry(&mut self, quotas: &QuotaTree, entry: Self::Entry);
@@ -25,15 +25,21 @@ pub(crate) trait Derived {
     }
 
     /// Replaces the entries of a record. `None` stands for a record that does not exist. Unchanged entries are left alone,
-    /// because any write copies nodes of a copy-on-write tree.
+    /// because any write copies nodes of a copy-on-write tree. The entries of one record must be distinct.
     fn replace_entries<E>(&mut self, quotas: &QuotaTree, before: Option<E>, after: Option<E>)
     where
         E: IntoIterator<Item = Self::Entry> + PartialEq,
     {
-        if before != after {
-            before.into_iter().flatten().for_each(|entry| self.remove_entry(quotas, entry));
-            after.into_iter().flatten().for_each(|entry| self.add_entry(quotas, entry));
+        if before == after {
+            return;
         }
+        let mut added = after.into_iter().flatten().peekable();
+        for entry in before.into_iter().flatten() {
+            if added.next_if_eq(&entry).is_none() {
+                self.remove_entry(quotas, entry);
+            }
+        }
+        self.add_entries(quotas, added);
     }
 }
 
@@ -49,7 +55,7 @@ impl<K: Ord + Clone> Derived for OrdSet<K> {
     }
 }
 
-impl<K: Ord + Clone, V: Clone> Derived for OrdMap<K, V> {
+impl<K: Ord + Clone, V: Clone + PartialEq> Derived for OrdMap<K, V> {
     type Entry = (K, V);
 
     fn add_entry(&mut self, _: &QuotaTree, (key, value): Self::Entry) {

@@ -20,7 +20,7 @@ pub(crate) type NextRecord<'a> = Box<dyn FnMut(&mut Writer) -> bool + 'a>;
 /// read it with `state.tables.blobs()`, but only its owner can call `tables::blobs::{insert, update, remove}`.
 ///
 /// Each closure returns the entries that one record contributes: to a new `index`, to another table's index with `extend`,
-/// or to an account of the ledger with `charge`. Every write evaluates them before and after, and loading a snapshot
+/// or to an account of the ledger with `charge`. A write evaluates them before and after, and loading a snapshot
 /// evaluates them for all records. An optional third parameter is the state, from which a closure may read only what stays
 /// the same while the record exists, such as the tenant of its job.
 ///

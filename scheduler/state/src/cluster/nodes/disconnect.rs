@@ -107,7 +107,7 @@ fn retire(cx: &mut Change<'_>, handle: NodeHandle) {
     delete_node(cx, handle);
 }
 
-/// Sets a node's state and updates the index.
+/// Sets a node's state, and emits `NodeLost` if it stops being ready.
 pub(in crate::cluster) fn set_node_state(cx: &mut Change<'_>, handle: NodeHandle, next: NodeState) {
     let node = Arc::clone(cx.state.tables.nodes().get(handle).expect("the node exists"));
     tables::nodes::update(cx.state, handle, |node| Arc::make_mut(node).state = next);

@@ -258,7 +258,7 @@ fn park(cx: &mut Change<'_>, handle: RunHandle, wait: RunWait) {
     if cx.state.run(handle).state != RunState::Waiting(wait) {
         set_run_state(cx, handle, RunState::Waiting(wait));
     } else {
-        // A run that was just created or retried is not indexed yet.
+        // A run that was just created or retried is not in its job's queues yet.
         cx.state.index.track_run(&cx.state.tables, handle);
     }
     if let RunWait::Until(at) = wait {

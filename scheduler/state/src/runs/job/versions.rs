@@ -68,7 +68,7 @@ pub(super) fn record_source(cx: &mut Change<'_>, job: JobHandle, source: Arc<Job
     }
 }
 
-/// Deletes the history of a job that has been refunded.
+/// Deletes the earlier versions, source and author of a deleted job.
 pub(super) fn delete_versions(cx: &mut Change<'_>, job: JobHandle) {
     let numbers: Vec<u64> = earlier_versions(cx.state, job).map(|(number, _)| number).collect();
     numbers.into_iter().for_each(|number| delete_version(cx, job, number));

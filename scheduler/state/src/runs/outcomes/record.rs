@@ -107,7 +107,7 @@ fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, 
     *cx.state.index.runs.outcomes_of_job.entry((job, is_old)).or_default() -= 1;
     let evicted = tables::outcomes::remove(cx.state, &(job, oldest)).expect("the outcome was just found");
     if !is_old {
-        tables::jobs::update(cx.state, job, |job| job.evicted_until = Some(oldest));
+        tables::jobs::update_unindexed(cx.state, job, |job| job.evicted_until = Some(oldest));
         if oldest == logical_date {
             record_outcome(cx, job, logical_date, evicted);
         }
