@@ -294,6 +294,11 @@ impl Shape for VolumeShape {
             let message = format!("volume {} has no mount path", quote(&text));
             return reader.reject(reader.invalid_value(node.span, message).help(VOLUME_HELP));
         };
+        if let Some((_, option)) = path.split_once(':') {
+            let message = format!("unknown volume option {}", quote(option));
+            let help = "a volume is writable unless it ends in `:ro`; for anything else, write `{ name, path, shared }`";
+            return reader.reject(reader.invalid_value(node.span, message).help(help));
+        }
         if !VolumeMount::is_valid_name(name) {
             let message = format!("invalid volume name {}", quote(name));
             let help = if name.contains('/') {

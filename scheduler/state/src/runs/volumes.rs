@@ -78,7 +78,7 @@ fn check_writer(
     let keys = if owner.deleted { ", which was deleted, but whose keys are kept with it" } else { "" };
     Err(Rejection::InUse(format!(
         "cannot write to volume `{name}`: it belongs to service `{}`{keys}; use another volume, mount it with `:ro`, or \
-         allow a second writer with `{{ name: {}, path: {}, shared: true }}`",
+         allow a second writer with `{{ name: '{}', path: {}, shared: true }}`",
         owner.name, mount.name, mount.path
     )))
 }
@@ -166,7 +166,7 @@ pub(crate) fn delete_volume(cx: &mut Change<'_>, tenant: &str, name: &str) -> Re
     if let Some(Run { id: run, .. }) = run_using_volume(cx, handle, name, node, |_| true) {
         return Err(Rejection::InUse(format!(
             "volume `{name}` is in use by run {run}; wait for it to finish, or run `berth run \
-                 cancel {run}`"
+                 cancel {run}`, or `berth service stop` if it belongs to a service"
         )));
     }
     remove_volume(cx, &(handle, name.to_owned()), node);

@@ -18,7 +18,7 @@ fn a_service_is_updated_while_a_node_is_drained() {
         tenant.deploy("v1", &changes)?;
         tenant.berth("node drain a --deadline 1s --wait")?;
         let load = Load::start(tenant, "b").await?;
-        check_output(&tenant.try_apply(&tenant.web("v2", &changes))?, 0, &["2 of 3 ready", "node returns"])?;
+        check_output(&tenant.try_apply(&tenant.web("v2", &changes))?, 0, &["2 of 3 ready", "1 draining"])?;
         load.finish().await?;
         ensure!(tenant.events()?.versions() == ["v2"; 2]);
         tenant.berth("node undrain a")?;
