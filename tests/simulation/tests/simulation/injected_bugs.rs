@@ -127,7 +127,7 @@ fn late_fence_lets_a_leader_outlive_its_lock() {
     assert_detected(Case {
         bug: Some(Bug::LateLeaderFence),
         scenario: Scenario::Services,
-        seed: 1,
+        seed: 2,
         symptom: "still leads after it has lost the lock",
     });
 }
