@@ -33,6 +33,8 @@ mod tests;
 const TASKS: &str = "attempts";
 /// The cgroup that contains the shims.
 const SHIMS: &str = "shims";
+/// The frozen cgroup in which Python preloaders wait for their next task.
+const PARKED: &str = "parked";
 
 /// The cgroup layout of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -232,6 +234,14 @@ impl Cgroups {
         roots.into_iter().map(|root| root.join(SHIMS)).collect()
     }
 
+    /// Creates the cgroups for idle preloaders if necessary. The first is the frozen v2 cgroup.
+    pub(crate) fn parking(&self) -> Result<Vec<PathBuf>, Error> {
+        let groups = join_all(&self.roots, Path::new(PARKED));
+        let created = groups.paths().try_for_each(fs::create_dir_all).and_then(|()| groups.freeze(true));
+        created.map_err(|source| Error::Create { path: PARKED.into(), source })?;
+        Ok(groups.paths().map(Path::to_owned).collect())
+    }
+
     /// Returns a v2 cgroup without limits in which to start feature probe processes, or `None` if there is no
     /// v2 hierarchy.
     pub(crate) fn probe_cgroup(&self) -> Option<PathBuf> {
@@ -247,7 +257,10 @@ impl Cgroups {
 
     /// Removes the agent's root cgroups if they are empty.
     pub fn remove_root(&self) {
-        let own = self.roots.paths().flat_map(|root| [root.join(TASKS), root.join(SHIMS), root.into()]);
+        let own = self
+            .roots
+            .paths()
+            .flat_map(|root| [root.join(TASKS), root.join(SHIMS), root.join(PARKED), root.into()]);
         for group in self.tenants.groups().chain(own) {
             // A busy cgroup is left in place, along with its ancestors.
             let _ = fs::remove_dir(group);

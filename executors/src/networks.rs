@@ -149,7 +149,11 @@ impl Networks {
         virtual_ip: Option<VirtualIp>,
     ) -> Result<PathBuf, String> {
         self.firewall.check_before_start()?;
-        let mut network = match self.take_free(user) {
+        let mut preferred = self.state().used.remove(attempt);
+        if let Some(unusable) = preferred.take_if(|network| !network.is_usable_by(user)) {
+            delete_later(vec![unusable.name]);
+        }
+        let mut network = match preferred.or_else(|| self.take_free(user)) {
             Some(network) => network,
             None => self.create_batch(user)?,
         };
@@ -167,6 +171,15 @@ impl Networks {
             services::assign_virtual_ip(&path, "eth0", virtual_ip).inspect_err(|_| self.release(attempt))?;
         }
         Ok(path)
+    }
+
+    /// Sets a free namespace aside for the next [`Networks::acquire`] of an attempt. Does nothing if it is in use.
+    pub(crate) fn prefer(&self, attempt: &str, path: &Path) {
+        let mut state = self.state();
+        let position = state.free.iter().rposition(|network| network.path() == path);
+        if let Some(network) = position.and_then(|position| state.free.remove(position)) {
+            state.used.insert(attempt.to_owned(), network);
+        }
     }
 
     fn take_free(&self, user: u32) -> Option<Network> {

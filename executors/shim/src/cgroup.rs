@@ -153,6 +153,21 @@ impl CgroupSet {
         read_number(&self.file("memory", "memory.current", "memory.usage_in_bytes"))
     }
 
+    /// Returns the memory limit in bytes. Without a limit, this is `None` or a huge number.
+    pub(crate) fn memory_limit(&self) -> Option<u64> {
+        read_small(&self.file("memory", "memory.max", "memory.limit_in_bytes")).ok()?.trim().parse().ok()
+    }
+
+    /// Lowers the memory limit, if there is one, by a number of bytes.
+    pub(crate) fn lower_memory_limit(&self, bytes: u64) -> io::Result<()> {
+        let Some(limit) = self.memory_limit() else { return Ok(()) };
+        let lowered = limit.saturating_sub(bytes).to_string();
+        fs::write(self.file("memory", "memory.max", "memory.limit_in_bytes"), &lowered)?;
+        // Cgroup v1 also limits the sum of memory and swap, if it accounts for swap.
+        let with_swap = self.v1.get("memory").map(|cgroup| cgroup.join("memory.memsw.limit_in_bytes"));
+        with_swap.filter(|file| file.exists()).map_or(Ok(()), |file| fs::write(file, lowered))
+    }
+
     pub(crate) fn memory_peak(&self) -> u64 {
         match read_number(&self.file("memory", "memory.peak", "memory.max_usage_in_bytes")) {
             // Cgroup v2 has no `memory.peak` before Linux 5.19, so fall back to the current usage.

@@ -63,6 +63,8 @@ pub(crate) struct Task {
     /// The pipe on which the init process reports the task's exit status; `None` if the task has no init
     /// process.
     pub(crate) status: Option<File>,
+    /// True if the child is a preloader. It acts as the init, but stays alive after it has reported on `status`.
+    pub(crate) is_preloader: bool,
 }
 
 /// A failure to start a task. The message is shown to the user.
@@ -88,6 +90,8 @@ pub(crate) enum Error {
     VenvCache(io::Error),
     #[error("cannot build the Python environment: {0}")]
     VenvBuild(String),
+    #[error("cannot preload: {0}")]
+    Preload(String),
     #[error("cannot read the task's secrets: {0}")]
     Secrets(io::Error),
     #[error("{}", .0.text)]
@@ -113,6 +117,7 @@ impl Error {
             Error::Fetch(_)
             | Error::RunDir(run_dir::Error::Gone(_))
             | Error::VenvBuild(_)
+            | Error::Preload(_)
             | Error::Nul(_) => FailureSource::Task,
             Error::Exec { errno, .. } => match errno {
                 // These errors also occur for a script whose interpreter is missing, and for a binary of
@@ -191,7 +196,7 @@ struct Prepared<'a> {
 }
 
 /// Starts the task in the attempt directory `dir` and waits until it has called exec, serving `control` in
-/// the meantime.
+/// the meantime. In a warm sandbox, a spec with `preload` describes the preloader, which gets no task's directories.
 pub(crate) fn launch(
     spec: &LaunchSpec,
     dir: &Path,
@@ -203,13 +208,8 @@ pub(crate) fn launch(
         let what = what.to_owned();
         move |source: io::Error| Error::Prepare { what, source }
     };
-    let (stdout, stdout_end) = pipe().map_err(prepare("create a pipe"))?;
-    let (stderr, stderr_end) = pipe().map_err(prepare("create a pipe"))?;
-    // The task's user must own the pipes to open `/dev/stdout` and `/dev/stderr`.
-    let user = spec.sandbox.as_ref().and_then(|sandbox| sandbox.user);
-    for end in [&stdout_end, &stderr_end].into_iter().filter(|_| user.is_some()) {
-        fchown(end, user, user).map_err(prepare("change the owner of a pipe"))?;
-    }
+    let (stdout, stdout_end) = output_pipe(spec)?;
+    let (stderr, stderr_end) = output_pipe(spec)?;
     let (failure, failure_end) = pipe().map_err(prepare("create a pipe"))?;
     let (status, status_end) = if spec.namespaces && warm.is_none() {
         let (status, end) = pipe().map_err(prepare("create a pipe"))?;
@@ -224,8 +224,10 @@ pub(crate) fn launch(
         io::ErrorKind::InvalidInput => Error::Volume(error),
         _ => prepare("prepare the layout of the task's root file system")(error),
     })?;
+    let is_preloader = warm.is_some() && spec.preload.is_some();
+    let start_dir = if is_preloader { PathBuf::from("/") } else { spec.work_dir(dir) };
     let prepared = Prepared {
-        args: ExecArgs::new(spec, &resolve_program(spec, &work_dir, sandbox.as_ref())?, &spec.work_dir(dir))?,
+        args: ExecArgs::new(spec, &resolve_program(spec, &work_dir, sandbox.as_ref())?, &start_dir)?,
         null: OpenOptions::new()
             .read(true)
             .write(true)
@@ -271,10 +273,21 @@ pub(crate) fn launch(
         let _ = waitpid(child, None);
         return Err(error);
     }
-    for end in [&stdout, &stderr] {
-        let _ = fcntl(end, FcntlArg::F_SETFL(OFlag::O_NONBLOCK));
-    }
-    Ok(Task { child, stdout: stdout.into(), stderr: stderr.into(), status })
+    Ok(Task { child, stdout, stderr, status, is_preloader })
+}
+
+/// Creates a pipe for a task's output. Returns the shim's non-blocking end and the task's end.
+pub(crate) fn output_pipe(spec: &LaunchSpec) -> Result<(File, OwnedFd), Error> {
+    let create = || -> io::Result<_> {
+        let (reader, writer) = pipe()?;
+        fcntl(&reader, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+        // The task's user must own the pipe to open `/dev/stdout` and `/dev/stderr`.
+        if let Some(user) = spec.sandbox.as_ref().and_then(|sandbox| sandbox.user) {
+            fchown(&writer, Some(user), Some(user))?;
+        }
+        Ok((File::from(reader), writer))
+    };
+    create().map_err(|source| Error::Prepare { what: "create a pipe".to_owned(), source })
 }
 
 impl Prepared<'_> {
@@ -479,12 +492,12 @@ fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(pipe2(OFlag::O_CLOEXEC)?)
 }
 
-fn c_string(text: &[u8], what: impl std::fmt::Display) -> Result<CString, Error> {
+pub(crate) fn c_string(text: &[u8], what: impl std::fmt::Display) -> Result<CString, Error> {
     CString::new(text).map_err(|_| Error::Nul(what.to_string()))
 }
 
 /// Formats an entry of the environment.
-fn variable(name: &str, value: &str) -> Result<CString, Error> {
+pub(crate) fn variable(name: &str, value: &str) -> Result<CString, Error> {
     c_string(format!("{name}={value}").as_bytes(), format_args!("the variable `{name}`"))
 }
 

@@ -34,6 +34,7 @@ pub mod exec;
 pub mod fence;
 pub mod launch;
 pub mod log;
+mod preload;
 pub mod process;
 pub mod progress;
 pub mod project;

@@ -11,13 +11,16 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown, lchown};
+use std::os::unix::fs::{
+    MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown, lchown, symlink,
+};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, ResolveFlags, openat, openat2, unlinkat};
 
 use crate::record::fsync::open_output;
+use crate::venv::BYTECODE_IN_SANDBOX;
 use crate::{OUTPUT_FILE, WORK_DIR};
 
 /// The path at which a sandbox or a container mounts the working directory of a task that has a project.
@@ -26,6 +29,8 @@ pub const PROJECT_IN_SANDBOX: &str = "/berth/files";
 pub const PINS_DIR: &str = ".berth-pins";
 /// The output that names the files that a task has left behind.
 pub const LEFT_BEHIND_KEY: &str = "berth-left-behind";
+/// The directory in which Python looks for the bytecode of the modules next to it (PEP 3147).
+const PYCACHE: &str = "__pycache__";
 /// The limits of the comparison, which runs outside the task's cgroups. The task decides how many files there are.
 const NEW_ENTRIES_MAX: usize = 10_000;
 const DEPTH_MAX: usize = 64;
@@ -42,6 +47,8 @@ pub struct Project {
     attempt_dir: PathBuf,
     /// Paths that are neither copied nor compared.
     skipped: BTreeSet<PathBuf>,
+    /// If true, the copy links to the node's cache of compiled modules.
+    pub(crate) has_bytecode: bool,
 }
 
 /// How a working directory differs from the project. Paths are relative to both.
@@ -73,12 +80,22 @@ impl Project {
     /// `task_files` are the paths of the task's own `files`, which take the place of the project's.
     pub fn new<'a>(source: &Path, attempt_dir: &Path, task_files: impl Iterator<Item = &'a str>) -> Project {
         let skipped = task_files.chain([PINS_DIR]).map(PathBuf::from).collect();
-        Project { source: source.to_owned(), attempt_dir: attempt_dir.to_owned(), skipped }
+        Project {
+            source: source.to_owned(),
+            attempt_dir: attempt_dir.to_owned(),
+            skipped,
+            has_bytecode: false,
+        }
     }
 
     /// Returns the project as the builder of a Python environment sees it, with the pins.
     pub(crate) fn for_builder(source: &Path, builder_dir: &Path) -> Project {
-        Project { source: source.to_owned(), attempt_dir: builder_dir.to_owned(), skipped: BTreeSet::new() }
+        Project {
+            source: source.to_owned(),
+            attempt_dir: builder_dir.to_owned(),
+            skipped: BTreeSet::new(),
+            has_bytecode: false,
+        }
     }
 
     /// Copies the project into the working directory, which must not be in use yet. `owner` is `(uid, gid)`; `None`
@@ -91,6 +108,7 @@ impl Project {
         let (user, group) = owner.unzip();
         let mut pending = vec![PathBuf::new()];
         while let Some(dir) = pending.pop() {
+            let mut has_modules = false;
             for entry in fs::read_dir(self.source.join(&dir))? {
                 let entry = entry?;
                 let path = dir.join(entry.file_name());
@@ -118,6 +136,12 @@ impl Project {
                 copy.set_permissions(original.permissions())?;
                 copy.set_modified(copy_time(&path, &original))?;
                 fchown(&copy, user, group)?;
+                has_modules |= path.extension().is_some_and(|extension| extension == "py");
+            }
+            if has_modules && self.has_bytecode {
+                let cache = dir.join(PYCACHE);
+                // This fails if the project has a directory of that name, which then takes precedence.
+                let _ = symlink(Path::new(BYTECODE_IN_SANDBOX).join(&cache), work_dir.join(&cache));
             }
         }
         Ok(())
@@ -169,7 +193,7 @@ fn is_untouched(path: &Path, copy: &Metadata, original: &Metadata) -> bool {
 
 /// Returns true for Python's bytecode, and for `~/.cache`: the working directory is also `HOME`.
 fn is_cache(path: &Path) -> bool {
-    path.ends_with("__pycache__") || path == Path::new(".cache")
+    path.ends_with(PYCACHE) || path == Path::new(".cache")
 }
 
 fn open_dir(parent: &File, name: &OsStr) -> Option<File> {
@@ -318,6 +342,11 @@ impl Comparison {
     }
 
     fn remove_in(&self, dir: &File, dir_path: &Path) {
+        if self.project.has_bytecode
+            && entry_metadata(dir, PYCACHE.as_ref()).is_some_and(|cache| cache.is_symlink())
+        {
+            let _ = unlinkat(dir, PYCACHE, AtFlags::empty());
+        }
         for (name, original) in self.project.originals(dir_path) {
             let path = dir_path.join(&name);
             let is_unused =

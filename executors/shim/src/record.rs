@@ -6,7 +6,9 @@
 pub use disconnect::{Contact, ContainerTimeout};
 pub use exit::{ExitRecord, FailureSource, LogEnds, Outcome};
 pub use format::{Error, Fields, Record};
-pub use launch_spec::{DisconnectSpec, FileSource, FileSpec, LaunchSpec, LogSizes, Part, StopSpec, VenvSpec};
+pub use launch_spec::{
+    BuildSpec, DisconnectSpec, FileSource, FileSpec, LaunchSpec, LogSizes, Part, PreloadSpec, StopSpec,
+};
 pub use run::RunRecord;
 pub use sandbox_spec::{SandboxSpec, VolumeSpec};
 

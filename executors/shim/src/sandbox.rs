@@ -76,6 +76,8 @@ pub(crate) struct Sandbox<'a> {
     no_network: bool,
     network: Option<File>,
     hostname: Option<String>,
+    /// False for a preloader, which moves from one task's cgroup to the next.
+    has_cgroup_namespace: bool,
     security: SecurityContext,
 }
 
@@ -110,7 +112,9 @@ impl<'a> Sandbox<'a> {
         warm: Option<&'a WarmSandbox>,
     ) -> io::Result<Option<Sandbox<'a>>> {
         let Some(sandbox_spec) = &spec.sandbox else { return Ok(None) };
+        let is_preloader = warm.is_some() && spec.preload.is_some();
         let root = match warm {
+            Some(warm) if is_preloader => RootDir::Warm(warm, TaskMounts::scratch()?),
             Some(warm) => RootDir::Warm(warm, TaskMounts::plan(dir, spec)?),
             None => RootDir::Private(Rootfs::plan(sandbox_spec, dir, spec, RootKind::OneTask)?),
         };
@@ -120,6 +124,7 @@ impl<'a> Sandbox<'a> {
             no_network: sandbox_spec.no_network,
             network: sandbox_spec.network.as_ref().map(File::open).transpose()?,
             hostname: sandbox_spec.hostname.clone(),
+            has_cgroup_namespace: !is_preloader,
             security: SecurityContext {
                 bounding_set_dropped: warm.is_some(),
                 ..SecurityContext::new(sandbox_spec)
@@ -149,9 +154,11 @@ impl<'a> Sandbox<'a> {
         if let Some(id_maps) = &self.id_maps {
             id_maps.write()?;
         }
-        // Ignore errors: without a cgroup namespace, the only downside is that the task can see its cgroup's
-        // path.
-        let _ = unshare(CloneFlags::CLONE_NEWCGROUP);
+        if self.has_cgroup_namespace {
+            // Ignore errors: without a cgroup namespace, the only downside is that the task can see its cgroup's
+            // path.
+            let _ = unshare(CloneFlags::CLONE_NEWCGROUP);
+        }
         if let Some(network) = &self.network {
             setns(network, CloneFlags::CLONE_NEWNET)?;
         }

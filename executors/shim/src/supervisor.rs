@@ -17,8 +17,9 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 
 use crate::disconnect::DisconnectTimeout;
 use crate::disconnect::watchdog::Watchdog;
-use crate::launch::{self, Task};
+use crate::launch::Task;
 use crate::log::{Stream, Writer};
+use crate::preload;
 use crate::process::{Pidfd, Process};
 use crate::progress::socket::ProgressSocket;
 use crate::project::Project;
@@ -78,6 +79,10 @@ pub(crate) struct Supervisor<'a> {
     spec: &'a LaunchSpec,
     termination: Termination,
     status: Option<File>,
+    /// See [`Task::is_preloader`].
+    is_preloader: bool,
+    /// True once the preloader has left the task's cgroups alive.
+    is_parked: bool,
     outputs: [Output; 2],
     control: Server,
     progress: ProgressSocket,
@@ -87,8 +92,8 @@ pub(crate) struct Supervisor<'a> {
     /// Enforces the disconnect timeout even while this thread is blocked on disk I/O. It is not started until
     /// the task produces output, because its thread uses 120 KiB of memory.
     watchdog: Option<Watchdog>,
-    /// True while the child builds the task's environment. The shim will fork again, so it must start no thread.
-    is_building: bool,
+    /// True while the child prepares for the task. The shim will fork again, so it must start no thread.
+    is_preparing: bool,
     /// When to call [`Supervisor::periodic_check`]; `None` if it is not needed.
     next_periodic_check: Option<Instant>,
     /// The task was stopped because its disconnect timeout expired.
@@ -102,13 +107,13 @@ fn disconnect_timeout_of(spec: &LaunchSpec) -> Option<DisconnectTimeout> {
     spec.disconnect_timeout.clone().map(|timeout| DisconnectTimeout::new(timeout, spec.boot_id.clone()))
 }
 
-fn termination_of(spec: &LaunchSpec, task: &Task) -> Termination {
-    Termination::new(TaskProcesses {
+fn processes_of(spec: &LaunchSpec, task: &Task) -> TaskProcesses {
+    TaskProcesses {
         child: task.child,
         has_init: task.status.is_some(),
         cgroups: spec.cgroups.clone(),
         stop: spec.stop,
-    })
+    }
 }
 
 /// An output stream's pipe and log. The pipe is `None` once closed.
@@ -136,8 +141,10 @@ impl<'a> Supervisor<'a> {
         };
         let mut supervisor = Supervisor {
             spec,
-            termination: termination_of(spec, &task),
+            termination: Termination::new(processes_of(spec, &task)),
             status: task.status,
+            is_preloader: task.is_preloader,
+            is_parked: false,
             outputs: [output(task.stdout, Stream::Stdout), output(task.stderr, Stream::Stderr)],
             control,
             progress,
@@ -145,7 +152,7 @@ impl<'a> Supervisor<'a> {
             stop_with: None,
             timeout: None,
             watchdog: None,
-            is_building: false,
+            is_preparing: false,
             next_periodic_check: None,
             disconnected: false,
             exit_status: None,
@@ -199,6 +206,7 @@ impl<'a> Supervisor<'a> {
             ];
             let owner_gone = self.wait(times.into_iter().flatten().min());
             self.reap();
+            self.read_preloader_report();
             self.copy_output();
             self.progress.receive();
             self.progress.save(false);
@@ -241,7 +249,7 @@ impl<'a> Supervisor<'a> {
         self.progress.receive();
         self.progress.save(true);
         let outcome = self.outcome();
-        if !has_survivors && !self.is_building {
+        if !has_survivors && !self.is_preparing {
             self.check_project(&outcome);
         }
         let log_lost = self.outputs.iter().map(|output| output.log.lost()).sum();
@@ -255,8 +263,7 @@ impl<'a> Supervisor<'a> {
         let here = Path::new(".");
         let Some(comparison) = self.spec.project_in(here).map(Project::compare) else { return };
         if let Some(warning) = comparison.warning() {
-            let [_, stderr] = &mut self.outputs;
-            stderr.log.write(format!("berth: {warning}\n").as_bytes());
+            self.log(&warning);
         }
         if *outcome == Outcome::Exited(0) {
             // If this fails, the log still has the warning.
@@ -265,21 +272,58 @@ impl<'a> Supervisor<'a> {
         comparison.remove_unchanged();
     }
 
-    /// Like [`Supervisor::run`], for the builder that precedes the task.
-    pub(crate) fn run_builder(&mut self) -> TaskResult {
-        self.is_building = true;
+    pub(crate) fn control(&mut self) -> &mut Server {
+        &mut self.control
+    }
+
+    /// Adds a line of Berth's own to the task's stderr.
+    pub(crate) fn log(&mut self, line: &str) {
+        let [_, stderr] = &mut self.outputs;
+        stderr.log.write(format!("berth: {line}\n").as_bytes());
+    }
+
+    /// Like [`Supervisor::run`], for a build or the imports that precede the task.
+    pub(crate) fn run_preparation(&mut self) -> TaskResult {
+        self.is_preparing = true;
         self.run()
     }
 
-    /// Starts the task after its builder has exited, and returns its PID. The task continues the builder's logs.
-    pub(crate) fn start_task(&mut self, dir: &Path) -> Result<i32, launch::Error> {
-        let task = launch::launch(self.spec, dir, None, None, &mut self.control)?;
-        self.termination = termination_of(self.spec, &task);
-        (self.status, self.exit_status, self.is_building) = (task.status, None, false);
+    /// Goes on to supervise the task after its preparation, whose logs it continues.
+    pub(crate) fn continue_with(&mut self, task: Task) {
+        self.termination.restart(processes_of(self.spec, &task));
+        self.status = task.status;
+        self.exit_status = None;
+        self.is_preparing = false;
+        self.is_parked = false;
         for (output, pipe) in self.outputs.iter_mut().zip([task.stdout, task.stderr]) {
             output.pipe = Some(pipe);
         }
-        Ok(task.child.as_raw())
+    }
+
+    /// Returns true if the task was forked by a preloader, which now waits for the next one.
+    pub(crate) fn has_parked_preloader(&self) -> bool {
+        self.is_parked
+    }
+
+    /// Treats a preloader's report like the exit of the child, and parks the preloader before the task's cgroups are killed.
+    fn read_preloader_report(&mut self) {
+        let Some(socket) = self.status.as_mut().filter(|_| self.is_preloader) else { return };
+        let mut bytes = [0; 5];
+        let reported = match socket.read_exact(&mut bytes) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+            read => read.ok().and_then(|()| init::decode(bytes)),
+        };
+        self.status = None;
+        // Without a valid report, the task lasts until the preloader exits.
+        let Some((status, preload)) = reported.zip(self.spec.preload.as_ref()) else { return };
+        if self.exit_status.replace(status).is_none() {
+            let child = self.termination.processes().child;
+            self.is_parked = preload::move_to(child, &preload.parking).is_ok();
+            if !self.is_parked {
+                self.termination.kill_child();
+            }
+            self.termination.on_reaped(child.as_raw());
+        }
     }
 
     /// Returns true if a `berth exec` session may have looked up the task. If so, the session's helper
@@ -314,7 +358,8 @@ impl<'a> Supervisor<'a> {
         fds.push(PollFd::new(self.progress.descriptor(), PollFlags::POLLIN));
         fds.extend(self.control.descriptors().map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
         let pipes = self.outputs.iter().filter_map(|output| output.pipe.as_ref());
-        fds.extend(pipes.map(|pipe| PollFd::new(pipe.as_fd(), PollFlags::POLLIN)));
+        let report = self.status.as_ref().filter(|_| self.is_preloader && self.exit_status.is_none());
+        fds.extend(pipes.chain(report).map(|pipe| PollFd::new(pipe.as_fd(), PollFlags::POLLIN)));
         match poll(&mut fds, timeout) {
             Ok(_) => self.stop_with.is_some() && fds[0].any().unwrap_or(false),
             Err(Errno::EINTR) => false,
@@ -343,7 +388,7 @@ impl<'a> Supervisor<'a> {
             match pipe.read(&mut self.buffer) {
                 Ok(0) => output.pipe = None,
                 Ok(count) => {
-                    if self.watchdog.is_none() && !self.is_building && self.exit_status.is_none() {
+                    if self.watchdog.is_none() && !self.is_preparing && self.exit_status.is_none() {
                         self.watchdog = disconnect_timeout_of(self.spec)
                             .map(|timeout| Watchdog::start(timeout, self.termination.processes().clone()));
                     }
@@ -372,7 +417,7 @@ impl<'a> Supervisor<'a> {
     /// namespace but no cgroup needs no killing, because the namespace is empty once its init has died.
     fn kill_remaining(&mut self) -> bool {
         // After a write to `cgroup.kill`, some kernels also kill processes that are later cloned into the cgroup.
-        if self.is_building && self.spec.namespaces {
+        if self.is_preparing && self.spec.namespaces && !self.is_preloader {
             return true;
         }
         if !self.spec.cgroups.is_empty() {

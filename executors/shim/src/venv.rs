@@ -10,6 +10,8 @@
 //! A builder runs in the task's sandbox and never sees the cache. Its stdin is `build.lock`. It locks that file, and
 //! has nothing to do if the file has been unlinked by then. Otherwise it creates [`BUILD_DIR`] and makes it durable,
 //! or writes [`ERROR_FILE`] and fails.
+//!
+//! An entry can instead hold the bytecode of an upload (`docs/adr/0155`). No task waits for another one to build that.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read};
@@ -17,12 +19,14 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::record::{LaunchSpec, SandboxSpec, StopSpec, VenvSpec};
+use crate::record::{BuildSpec, LaunchSpec, SandboxSpec, StopSpec};
 
 /// The environment, relative to its cache entry.
 pub const VENV_DIR: &str = "venv";
 /// The mount point of the environment in a sandbox.
 pub const VENV_IN_SANDBOX: &str = "/berth/venv";
+/// The mount point of the upload's bytecode in a sandbox.
+pub(crate) const BYTECODE_IN_SANDBOX: &str = "/berth/bytecode";
 /// The builder's own attempt directory, relative to the task's. If it could write to the task's directories, it could
 /// replace them with symlinks before they are mounted.
 pub const BUILDER_DIR: &str = "task/builder";
@@ -123,14 +127,16 @@ impl Build {
     }
 }
 
-impl VenvSpec {
+impl BuildSpec {
     /// Returns the launch spec of the builder. It has the user, the network and the limits of `task`.
     pub(crate) fn builder(&self, task: &LaunchSpec) -> LaunchSpec {
         let sandbox = task.sandbox.clone().map(|sandbox| SandboxSpec {
             read_only_paths: [sandbox.read_only_paths.as_slice(), self.read_only_paths.as_slice()].concat(),
             writable_paths: Vec::new(),
             volumes: Vec::new(),
-            venv: None,
+            // The compiler of the bytecode needs the environment's interpreter.
+            venv: sandbox.venv.filter(|venv| !venv.starts_with(&self.entry)),
+            bytecode: None,
             ..sandbox
         });
         LaunchSpec {
@@ -139,6 +145,7 @@ impl VenvSpec {
             secret_environment: self.variables.clone(),
             sandbox,
             run_dir: None,
+            preload: None,
             files: Vec::new(),
             stop: StopSpec::default(),
             ..task.clone()

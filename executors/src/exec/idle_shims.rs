@@ -1,24 +1,59 @@
-//! A pool of shims that have finished one task of an array and are waiting for the next.
+//! A pool of shims that have finished one task of an array, or one with `preload`, and are waiting for the next.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use berth_shim::process::Pidfd;
 use berth_shim::supervisor::fork_server::ShimChannel;
+use berth_types::id::RunId;
 
-use crate::executor::Array;
+use crate::executor::{Array, Launch, Program};
 
 /// How long an idle shim waits for another task before it exits. Scheduling the next task takes far less
 /// time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a shim with a preloader, which is expensive to replace.
+const PRELOADER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of idle shims. Each uses two file descriptors.
 const MAX_IDLE_SHIMS: usize = 256;
 
-/// The channel to a shim that can run further tasks of an array. Dropping it makes the shim exit.
+/// Identifies the tasks that can follow each other in one shim.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum ReuseKey {
+    Array(Array),
+    Preload { tenant: String, run: RunId, modules: Vec<String> },
+}
+
+impl ReuseKey {
+    /// A reusable shim is slower to start its first task, so most tasks have no key.
+    pub(super) fn of(launch: &Launch) -> Option<ReuseKey> {
+        let labels = &launch.params.labels;
+        match &launch.params.program {
+            Program::Python { python, .. } if !python.preload.is_empty() => Some(ReuseKey::Preload {
+                tenant: labels.tenant.clone(),
+                run: labels.run,
+                modules: python.preload.clone(),
+            }),
+            _ => launch.array().map(ReuseKey::Array),
+        }
+    }
+
+    fn idle_timeout(&self) -> Duration {
+        match self {
+            ReuseKey::Array(_) => IDLE_TIMEOUT,
+            ReuseKey::Preload { .. } => PRELOADER_IDLE_TIMEOUT,
+        }
+    }
+}
+
+/// The channel to a shim that can run further tasks. Dropping it makes the shim exit.
 #[derive(Debug)]
 pub(super) struct ReusableShim {
-    pub(super) array: Array,
+    pub(super) key: ReuseKey,
+    /// The network namespace of the shim's preloader, which can fork only tasks that get the same one.
+    pub(super) network: Option<PathBuf>,
     pub(super) channel: ShimChannel,
 }
 
@@ -35,17 +70,23 @@ impl IdleShims {
         shims.push_back((Instant::now(), shim, reusable));
     }
 
-    /// Takes an idle shim for the array. The most recently used one is chosen, so that surplus shims time
-    /// out.
-    pub(super) fn take(&self, array: &Array) -> Option<(Pidfd, ReusableShim)> {
+    /// Takes an idle shim. The most recently used one is chosen, so that surplus shims time out.
+    ///
+    /// If a new preloader is needed, the tenant's idle ones are shut down. Their memory counts toward no task, so they
+    /// must not accumulate.
+    pub(super) fn take(&self, key: &ReuseKey) -> Option<(Pidfd, ReusableShim)> {
         let mut shims = self.shims();
-        let at = shims.iter().rposition(|(.., reusable)| reusable.array == *array)?;
-        shims.remove(at).map(|(_, shim, reusable)| (shim, reusable))
+        let at = shims.iter().rposition(|(.., reusable)| reusable.key == *key);
+        if let (None, ReuseKey::Preload { tenant: own, .. }) = (at, key) {
+            shims
+                .retain(|(.., idle)| !matches!(&idle.key, ReuseKey::Preload { tenant, .. } if tenant == own));
+        }
+        shims.remove(at?).map(|(_, shim, reusable)| (shim, reusable))
     }
 
     /// Shuts down shims that have been idle for too long.
     pub(super) fn expire(&self, now: Instant) {
-        self.shims().retain(|(since, ..)| now < *since + IDLE_TIMEOUT);
+        self.shims().retain(|(since, _, idle)| now < *since + idle.key.idle_timeout());
     }
 
     /// Shuts down all shims and waits briefly for them to leave their cgroup.

@@ -10,18 +10,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use berth_shim::process::Pidfd;
-use berth_shim::record::{FailureSource, LAUNCH_SPEC_FILE, Record};
+use berth_shim::record::{FailureSource, LAUNCH_SPEC_FILE, LaunchSpec, Record};
 use berth_shim::sandbox::image::Image;
 use berth_shim::supervisor::fork_server::ForkedShim;
 use berth_types::reason::EndReason;
 use nix::poll::{PollFd, PollFlags, poll};
 
-use super::idle_shims::ReusableShim;
+use super::idle_shims::{ReusableShim, ReuseKey};
 use super::request::{LaunchQueue, QueuedLaunch, Request, Spawned, WatcherHandle};
 use super::{Host, endpoint, images, python};
 use crate::cgroups::{self, CgroupLimits};
 use crate::devices;
-use crate::executor::{self, Array, Kind, Launch, exit};
+use crate::executor::{self, Kind, Launch, exit};
 use crate::secrets::SecretError;
 
 mod launch_spec;
@@ -149,6 +149,14 @@ impl Launcher {
     }
 
     fn launch(&self, launch: &Launch, image: Option<Image>) -> Result<Spawned, Error> {
+        let has_memory = launch.params.limits.memory_max.is_none_or(|bytes| bytes >= MIN_MEMORY_FOR_REUSE);
+        let key = ReuseKey::of(launch).filter(|_| has_memory);
+        let idle = key.as_ref().and_then(|key| self.host.idle_shims.take(key));
+        if let Some(networks) = &self.host.isolation.networks
+            && let Some((_, ReusableShim { network: Some(network), .. })) = &idle
+        {
+            networks.prefer(&launch.name, network);
+        }
         let mut spec = self.build_spec(launch, image)?;
         // An existing file means that the attempt was already started. The lock belongs to the open file
         // description, which the shim inherits, so it is held until the shim exits.
@@ -165,23 +173,25 @@ impl Launcher {
         }
         spec.secrets = self.host.config.secrets.prepare(launch)?;
         self.host.identities.provide(launch, &mut spec).map_err(Error::Refused)?;
-        let has_memory = launch.params.limits.memory_max.is_none_or(|bytes| bytes >= MIN_MEMORY_FOR_REUSE);
-        let array = launch.array().filter(|_| has_memory);
         if let Some(cgroups) = self.host.cgroups() {
+            if let Some(preload) = &mut spec.preload
+                && cgroups.mode() != cgroups::Mode::V1
+            {
+                preload.parking = cgroups.parking()?;
+            }
             let limits = limits(&launch.params.limits);
             cgroups.assign_tenant(&launch.name, &launch.params.labels.tenant, &limits)?;
-            spec.cgroups = match &array {
-                Some(array) => cgroups.create_for(array.clone(), &launch.name, &limits)?,
-                None => cgroups.create(&launch.name, &limits)?,
+            spec.cgroups = match &key {
+                Some(ReuseKey::Array(array)) => cgroups.create_for(array.clone(), &launch.name, &limits)?,
+                Some(ReuseKey::Preload { .. }) | None => cgroups.create(&launch.name, &limits)?,
             };
             spec.shim_cgroups = cgroups.shim_groups();
         }
         // If writing the spec or spawning the shim fails, the watcher empties the cgroup before reporting the
         // result, because a shim that was spawned and then killed may already have started the task.
         file.write_all(&spec.encode()).map_err(Error::Write)?;
-        // A reusable shim is slower to start its first task, so it is worthwhile only for task arrays.
-        let array = array.filter(|_| spec.can_use_warm_sandbox());
-        let spawned = self.spawn(launch, file, array).map_err(Error::Spawn)?;
+        let key = key.filter(|_| spec.warm_sandbox_obstacle().is_none());
+        let spawned = self.spawn(launch, &spec, file, key, idle).map_err(Error::Spawn)?;
         if spawned.reusable.is_some() {
             // Stagger the starts of array tasks so that they can reuse shims. If they all started together,
             // each would need its own shim, and they would all finish together.
@@ -192,22 +202,32 @@ impl Launcher {
 
     /// Spawns the shim. This process runs no code between fork and exec, so spawning is fast regardless of
     /// the agent's memory size. The shim gets an empty environment; the task's environment is in the launch
-    /// spec. If `array` is set, the shim may be reused for further tasks.
-    fn spawn(&self, launch: &Launch, spec: File, array: Option<Array>) -> io::Result<Spawned> {
+    /// spec. If `key` is set, the task can go to the `idle` shim, and its shim may be reused for further tasks.
+    fn spawn(
+        &self,
+        launch: &Launch,
+        spec: &LaunchSpec,
+        file: File,
+        key: Option<ReuseKey>,
+        mut idle: Option<(Pidfd, ReusableShim)>,
+    ) -> io::Result<Spawned> {
         let (status_reader, status_writer) = io::pipe()?;
         if let Some(fork_server) = &self.host.fork_server {
             let dir = std::path::absolute(&launch.dir)?;
+            let network =
+                spec.preload.as_ref().and(spec.sandbox.as_ref()).and_then(|sandbox| sandbox.network.clone());
             while let Some((shim, reusable)) =
-                array.as_ref().and_then(|array| self.host.idle_shims.take(array))
+                key.as_ref().and_then(|key| idle.take().or_else(|| self.host.idle_shims.take(key)))
             {
-                if reusable.channel.send_attempt(&dir, &spec, &status_writer) {
-                    return Ok(Spawned { pid: None, shim, status: status_reader, reusable: Some(reusable) });
+                if reusable.channel.send_attempt(&dir, &file, &status_writer) {
+                    let reusable = Some(ReusableShim { network, ..reusable });
+                    return Ok(Spawned { pid: None, shim, status: status_reader, reusable });
                 }
             }
             if let Some(ForkedShim { shim, channel }) =
-                fork_server.spawn_shim(&dir, &spec, &status_writer, array.is_some())?
+                fork_server.spawn_shim(&dir, &file, &status_writer, key.is_some())?
             {
-                let reusable = array.zip(channel).map(|(array, channel)| ReusableShim { array, channel });
+                let reusable = key.zip(channel).map(|(key, channel)| ReusableShim { key, network, channel });
                 return Ok(Spawned { pid: None, shim, status: status_reader, reusable });
             }
         }
@@ -215,7 +235,7 @@ impl Launcher {
             .arg(berth_shim::SHIM)
             .arg(&launch.dir)
             .env_clear()
-            .stdin(spec)
+            .stdin(file)
             .stdout(status_writer)
             .stderr(Stdio::null())
             .spawn()?;

@@ -52,7 +52,9 @@ fn run(fixture: &ExecFixture, agent: &mut Agent, user: u32, text: &str) -> Strin
     // Check that the task runs in the expected kind of sandbox. `$PPID` is 0 only in a warm (reusable)
     // sandbox, where the task's parent is outside its PID namespace.
     let is_warm = crate::fixture::IN_ARRAY.get() && nix::unistd::Uid::effective().is_root();
-    let launch = script(fixture, user, &format!("test $PPID = {} || exit 99; {text}", u8::from(!is_warm)));
+    // A preloader follows the init, as PID 2.
+    let parent = if crate::fixture::FORKED.get() { 2 } else { u8::from(!is_warm) };
+    let launch = script(fixture, user, &format!("test $PPID = {parent} || exit 99; {text}"));
     let end = agent.run_to_completion(&launch);
     let errors = String::from_utf8(fixture.read_log(&launch, Stream::Stderr)).unwrap();
     assert_eq!(end.reason, EndReason::Succeeded, "{text}: {errors}");
@@ -62,6 +64,19 @@ fn run(fixture: &ExecFixture, agent: &mut Agent, user: u32, text: &str) -> Strin
 #[test]
 fn array_tasks_are_isolated_like_other_tasks() {
     crate::fixture::IN_ARRAY.set(true);
+    check_isolation();
+    image_replaces_host_files_and_cannot_escape();
+}
+
+#[test]
+fn forked_tasks_are_isolated_like_other_tasks() {
+    crate::fixture::FORKED.set(true);
+    if require_root() {
+        check_isolation();
+    }
+}
+
+fn check_isolation() {
     task_is_unprivileged();
     task_cannot_modify_host();
     seccomp_denies_listed_calls();
@@ -69,7 +84,6 @@ fn array_tasks_are_isolated_like_other_tasks() {
     run_directory_is_shared_only_within_run();
     common_programs_work_in_sandbox();
     task_can_open_its_standard_streams_by_path();
-    image_replaces_host_files_and_cannot_escape();
 }
 
 #[test]

@@ -23,6 +23,7 @@ use berth_test_support::skip;
 use berth_types::assignment;
 use berth_types::fixtures::test_launch;
 use berth_types::id::AttemptHandle;
+use berth_types::job_spec::{Python, PythonEntry};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -32,6 +33,29 @@ static FIXTURES: AtomicU64 = AtomicU64::new(0);
 thread_local! {
     /// If true, the tasks that this test launches belong to a task array.
     pub(crate) static IN_ARRAY: Cell<bool> = const { Cell::new(false) };
+    /// If true, the tasks that this test launches are forked by a Python preloader, and then exec their command.
+    pub(crate) static FORKED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Returns a program that runs Python code after preloading modules.
+pub(crate) fn python(code: &str, preload: &[&str], args: &[&str]) -> Program {
+    let python = Python {
+        entry: PythonEntry::Code(code.to_owned()),
+        requirements: Vec::new(),
+        dependencies: None,
+        index: None,
+        preload: preload.iter().map(ToString::to_string).collect(),
+    };
+    Program::Python { python, args: args.iter().map(ToString::to_string).collect() }
+}
+
+fn program(command: &[&str]) -> Program {
+    if FORKED.get() {
+        let code = "import os, signal, sys\nsignal.signal(signal.SIGPIPE, signal.SIG_DFL)\n\
+                    os.remove(__file__)\nos.execvp(sys.argv[1], sys.argv[1:])";
+        return python(code, &["signal"], command);
+    }
+    Program::Exec { command: command.iter().map(ToString::to_string).collect(), image: None }
 }
 
 #[derive(Debug)]
@@ -117,8 +141,7 @@ impl ExecFixture {
 
     pub(crate) fn command(&self, command: &[&str]) -> Launch {
         let (attempt, dir) = self.dirs.new_attempt();
-        let program =
-            Program::Exec { command: command.iter().map(ToString::to_string).collect(), image: None };
+        let program = program(command);
         let mut env = vec![("PATH".into(), "/usr/local/bin:/usr/bin:/bin".into())];
         env.extend(self.env());
         Launch {
@@ -160,7 +183,9 @@ impl ExecFixture {
         networks::remove(cgroup_root);
         let dirs = ExecFixture::cgroup_dirs(cgroup_root);
         let deadline = Instant::now() + TIMEOUT;
-        for dir in dirs.iter().flat_map(|dir| ["attempts", "shims", ""].map(|child| dir.join(child))) {
+        for dir in
+            dirs.iter().flat_map(|dir| ["attempts", "shims", "parked", ""].map(|child| dir.join(child)))
+        {
             while let Err(error) = std::fs::remove_dir(&dir) {
                 // An executor that was dropped with no attempts has already removed the cgroups.
                 if error.kind() == std::io::ErrorKind::NotFound {
@@ -200,7 +225,7 @@ impl Harness for ExecFixture {
                 return Some(Program::Exec { command: vec!["no-such-program".to_owned()], image: None });
             }
         };
-        Some(Program::Exec { command: vec!["/bin/sh".to_owned(), "-c".to_owned(), script], image: None })
+        Some(program(&["/bin/sh", "-c", &script]))
     }
 
     fn new_attempt(&self) -> (AttemptHandle, PathBuf) {

@@ -17,6 +17,7 @@ mod disks;
 mod environment;
 mod exits;
 mod fixture;
+mod preload;
 mod python;
 mod restarts;
 mod stuck;

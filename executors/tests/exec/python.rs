@@ -119,7 +119,13 @@ impl Drop for Node {
 
 fn code(text: &str, requirements: &[&str]) -> Python {
     let requirements = requirements.iter().map(ToString::to_string).collect();
-    Python { entry: PythonEntry::Code(text.to_owned()), requirements, dependencies: None, index: None }
+    Python {
+        entry: PythonEntry::Code(text.to_owned()),
+        requirements,
+        dependencies: None,
+        index: None,
+        preload: Vec::new(),
+    }
 }
 
 fn next_end(agent: &Agent) -> AttemptResult {

@@ -68,6 +68,8 @@ fn sample_spec(boot_id: String) -> LaunchSpec {
         files: vec![],
         project: None,
         venv: None,
+        bytecode: None,
+        preload: None,
         shim_cgroups: vec![],
         stop_with: None,
         stop: Default::default(),

@@ -68,7 +68,13 @@ fn program() -> impl Strategy<Value = ProgramSpec> {
             });
             let dependencies = is_set.then(|| "pyproject.toml".to_owned());
             ProgramSpec::Python {
-                python: Python { entry, requirements: vec![name], dependencies, index },
+                python: Python {
+                    entry,
+                    requirements: vec![name],
+                    dependencies,
+                    index,
+                    preload: vec!["a.b".to_owned()],
+                },
                 args,
             }
         }),

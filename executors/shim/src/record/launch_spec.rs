@@ -70,7 +70,11 @@ pub struct LaunchSpec {
     /// The uploaded project to copy into the working directory. See [`crate::project`].
     pub project: Option<PathBuf>,
     /// The Python environment that the task runs in.
-    pub venv: Option<VenvSpec>,
+    pub venv: Option<BuildSpec>,
+    /// The compiled modules of the project. The task also runs without them.
+    pub bytecode: Option<BuildSpec>,
+    /// The process from which to fork the task, if it can run in a warm sandbox.
+    pub preload: Option<PreloadSpec>,
     /// The task's cgroups, already created and configured. May be empty.
     pub cgroups: CgroupSet,
     /// The cgroups that the shim moves itself into, so that its resource usage is not charged to the agent.
@@ -87,9 +91,9 @@ pub struct LaunchSpec {
     pub log: LogSizes,
 }
 
-/// A cached Python environment, and how to build it if it is missing. See [`crate::venv`].
+/// A cached Python environment or bytecode, and how to build it if it is missing. See [`crate::venv`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VenvSpec {
+pub struct BuildSpec {
     /// The directory of the cache entry.
     pub entry: PathBuf,
     /// The builder's program and arguments; never empty.
@@ -100,31 +104,89 @@ pub struct VenvSpec {
     pub read_only_paths: Vec<PathBuf>,
 }
 
-impl VenvSpec {
-    fn write_fields(&self, fields: &mut Fields) {
-        fields.put("venv_entry", self.entry.display());
+/// The keys of a [`BuildSpec`] in the record.
+type BuildKeys = [&'static str; 5];
+const VENV_KEYS: BuildKeys = ["venv_entry", "venv_arg", "venv_env", "venv_env_part", "venv_path"];
+const BYTECODE_KEYS: BuildKeys =
+    ["bytecode_entry", "bytecode_arg", "bytecode_env", "bytecode_env_part", "bytecode_path"];
+
+impl BuildSpec {
+    fn write_fields(&self, fields: &mut Fields, keys: BuildKeys) {
+        let [entry_key, argument_key, variable_key, part_key, path_key] = keys;
+        fields.put(entry_key, self.entry.display());
         for argument in &self.command {
-            fields.put("venv_arg", argument);
+            fields.put(argument_key, argument);
         }
-        for (key, parts) in &self.variables {
-            fields.put("venv_env", key);
-            Part::write_all(parts, "venv_env_part", fields);
+        for (name, parts) in &self.variables {
+            fields.put(variable_key, name);
+            Part::write_all(parts, part_key, fields);
         }
         for path in &self.read_only_paths {
-            fields.put("venv_path", path.display());
+            fields.put(path_key, path.display());
         }
     }
 
-    fn from_fields(fields: &Fields) -> Result<Option<VenvSpec>, Error> {
-        let Some(entry) = fields.get("venv_entry")? else { return Ok(None) };
-        let names = fields.all("venv_env").map(str::to_owned);
-        Ok(Some(VenvSpec {
+    fn from_fields(fields: &Fields, keys: BuildKeys) -> Result<Option<BuildSpec>, Error> {
+        let [entry_key, argument_key, variable_key, part_key, path_key] = keys;
+        let Some(entry) = fields.get(entry_key)? else { return Ok(None) };
+        let names = fields.all(variable_key).map(str::to_owned);
+        Ok(Some(BuildSpec {
             entry,
-            command: fields.all("venv_arg").map(str::to_owned).collect(),
-            variables: names.zip(Part::read_all(fields, "venv_env_part")?).collect(),
-            read_only_paths: fields.all("venv_path").map(PathBuf::from).collect(),
+            command: fields.all(argument_key).map(str::to_owned).collect(),
+            variables: names.zip(Part::read_all(fields, part_key)?).collect(),
+            read_only_paths: fields.all(path_key).map(PathBuf::from).collect(),
         }))
     }
+}
+
+/// A Python process that imports modules once, and forks consecutive tasks of a run (`docs/adr/0154`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PreloadSpec {
+    /// The preloader's program and arguments; never empty.
+    pub command: Vec<String>,
+    /// The part of the task's environment that the preloader has too. It contains no secrets.
+    pub environment: Vec<(String, String)>,
+    /// The directory that holds the secrets of all attempts.
+    pub secrets_root: PathBuf,
+    /// The cgroups in which the preloader waits between tasks. The first is the v2 cgroup, which is frozen.
+    pub parking: Vec<PathBuf>,
+}
+
+impl PreloadSpec {
+    fn write_fields(&self, fields: &mut Fields) {
+        fields.put("preload_secrets_root", self.secrets_root.display());
+        for argument in &self.command {
+            fields.put("preload_arg", argument);
+        }
+        write_environment(fields, "preload_env", &self.environment);
+        for cgroup in &self.parking {
+            fields.put("preload_parking", cgroup.display());
+        }
+    }
+
+    fn from_fields(fields: &Fields) -> Result<Option<PreloadSpec>, Error> {
+        let Some(secrets_root) = fields.get("preload_secrets_root")? else { return Ok(None) };
+        Ok(Some(PreloadSpec {
+            command: fields.all("preload_arg").map(str::to_owned).collect(),
+            environment: read_environment(fields, "preload_env")?,
+            secrets_root,
+            parking: fields.all("preload_parking").map(PathBuf::from).collect(),
+        }))
+    }
+}
+
+fn write_environment(fields: &mut Fields, key: &str, environment: &[(String, String)]) {
+    for (name, value) in environment {
+        fields.put(key, format_args!("{name}={value}"));
+    }
+}
+
+fn read_environment(fields: &Fields, key: &'static str) -> Result<Vec<(String, String)>, Error> {
+    fields
+        .all(key)
+        .map(|line| line.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())))
+        .collect::<Option<_>>()
+        .ok_or(Error::Field(key))
 }
 
 /// A file to place in the task's working directory.
@@ -258,7 +320,10 @@ impl DisconnectSpec {
 impl LaunchSpec {
     /// Returns the project that the attempt in `dir` works on, if it has one.
     pub(crate) fn project_in(&self, dir: &Path) -> Option<Project> {
-        Some(Project::new(self.project.as_ref()?, dir, self.files.iter().map(|file| file.path.as_str())))
+        let mut project =
+            Project::new(self.project.as_ref()?, dir, self.files.iter().map(|file| file.path.as_str()));
+        project.has_bytecode = self.sandbox.as_ref().is_some_and(|sandbox| sandbox.bytecode.is_some());
+        Some(project)
     }
 
     /// Returns the working directory of the attempt in `dir`, as its task sees it.
@@ -282,9 +347,7 @@ impl Record for LaunchSpec {
         for argument in &self.command {
             fields.put("arg", argument);
         }
-        for (key, value) in &self.environment {
-            fields.put("env", format_args!("{key}={value}"));
-        }
+        write_environment(&mut fields, "env", &self.environment);
         for (key, parts) in &self.secret_environment {
             fields.put("secret_env", key);
             Part::write_all(parts, "secret_env_part", &mut fields);
@@ -304,7 +367,13 @@ impl Record for LaunchSpec {
         }
         fields.put_optional("project", self.project.as_ref().map(|dir| dir.display()));
         if let Some(venv) = &self.venv {
-            venv.write_fields(&mut fields);
+            venv.write_fields(&mut fields, VENV_KEYS);
+        }
+        if let Some(bytecode) = &self.bytecode {
+            bytecode.write_fields(&mut fields, BYTECODE_KEYS);
+        }
+        if let Some(preload) = &self.preload {
+            preload.write_fields(&mut fields);
         }
         self.cgroups.write_fields(&mut fields);
         for group in &self.shim_cgroups {
@@ -331,11 +400,7 @@ impl Record for LaunchSpec {
         if command.is_empty() {
             return Err(Error::Field("arg"));
         }
-        let environment = fields
-            .all("env")
-            .map(|line| line.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())))
-            .collect::<Option<_>>()
-            .ok_or(Error::Field("env"))?;
+        let environment = read_environment(fields, "env")?;
         let secret_names = fields.all("secret_env").map(str::to_owned);
         let secret_environment = secret_names.zip(Part::read_all(fields, "secret_env_part")?).collect();
         let stop_with = match fields.get("end_with_pid")? {
@@ -355,7 +420,9 @@ impl Record for LaunchSpec {
             sandbox: SandboxSpec::from_fields(fields)?,
             files: FileSpec::from_fields(fields)?,
             project: fields.get("project")?,
-            venv: VenvSpec::from_fields(fields)?,
+            venv: BuildSpec::from_fields(fields, VENV_KEYS)?,
+            bytecode: BuildSpec::from_fields(fields, BYTECODE_KEYS)?,
+            preload: PreloadSpec::from_fields(fields)?,
             cgroups: CgroupSet::from_fields(fields),
             shim_cgroups: fields.all("shim_group").map(PathBuf::from).collect(),
             stop_with,

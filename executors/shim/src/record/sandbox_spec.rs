@@ -40,6 +40,8 @@ pub struct SandboxSpec {
     pub upload: Option<PathBuf>,
     /// The directory of the task's Python environment.
     pub venv: Option<PathBuf>,
+    /// The directory of the upload's compiled Python modules.
+    pub bytecode: Option<PathBuf>,
     /// The run's UID, which owns the run's directory. `None` if the agent is not root, in which case the
     /// agent's user owns it.
     pub owner: Option<u32>,
@@ -83,6 +85,7 @@ impl SandboxSpec {
         fields.put_optional("hostname", self.hostname.as_ref());
         fields.put_optional("upload", self.upload.as_ref().map(|path| path.display()));
         fields.put_optional("venv", self.venv.as_ref().map(|path| path.display()));
+        fields.put_optional("bytecode", self.bytecode.as_ref().map(|path| path.display()));
         fields.put_optional("owner", self.owner);
         for group in &self.groups {
             fields.put("group", group);
@@ -127,6 +130,7 @@ impl SandboxSpec {
             volumes: volumes.collect(),
             upload: fields.get("upload")?,
             venv: fields.get("venv")?,
+            bytecode: fields.get("bytecode")?,
             owner: fields.get("owner")?,
             groups: fields.all("group").filter_map(|number| number.parse().ok()).collect(),
             capabilities: fields.all("capability").filter_map(|number| number.parse().ok()).collect(),

@@ -16,7 +16,20 @@ fn sample_spec() -> LaunchSpec {
             ("C".into(), vec![Part::Text(String::new()), Part::Text("begin".into())]),
         ],
         namespaces: true,
+        bytecode: Some(BuildSpec {
+            entry: "/cache/b".into(),
+            command: vec!["compile".into()],
+            variables: Vec::new(),
+            read_only_paths: Vec::new(),
+        }),
+        preload: Some(super::PreloadSpec {
+            command: vec!["python3".into()],
+            environment: vec![("A".into(), "b=c".into())],
+            secrets_root: "/secrets".into(),
+            parking: vec!["/cgroup/parked".into()],
+        }),
         sandbox: Some(SandboxSpec {
+            bytecode: Some("/cache/b/venv".into()),
             root: "/data/root".into(),
             minimal_root: true,
             venv: Some("/venvs/a.1/venv".into()),
@@ -58,7 +71,7 @@ fn sample_spec() -> LaunchSpec {
         run_dir: Some("/runs/a b".into()),
         needs_run_dir: true,
         project: Some("/uploads/a/files".into()),
-        venv: Some(VenvSpec {
+        venv: Some(BuildSpec {
             entry: "/venvs/a.1".into(),
             command: vec!["python3".into(), "two\nlines".into()],
             variables: vec![("A".into(), vec![Part::Secret("a".into())])],

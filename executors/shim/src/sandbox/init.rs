@@ -27,13 +27,13 @@ fn encode(exit: ExitStatus) -> [u8; 5] {
     bytes
 }
 
-/// Decodes the status that [`run`] wrote.
+/// Decodes the status that [`run`] or a preloader wrote. The latter is not trusted.
 pub(crate) fn decode(bytes: [u8; 5]) -> Option<ExitStatus> {
     let [tag, number @ ..] = bytes;
     let number = i32::from_le_bytes(number);
     match tag {
-        b'e' => Some(ExitStatus::Exited(number)),
-        b's' => Some(ExitStatus::Signaled(number)),
+        b'e' if (0..=255).contains(&number) => Some(ExitStatus::Exited(number)),
+        b's' if (1..=libc::SIGRTMAX()).contains(&number) => Some(ExitStatus::Signaled(number)),
         _ => None,
     }
 }

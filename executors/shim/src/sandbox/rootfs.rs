@@ -24,7 +24,7 @@ use crate::project::PROJECT_IN_SANDBOX;
 use crate::record::{LaunchSpec, SandboxSpec};
 use crate::sandbox::idmap::DetachedMount;
 use crate::sys::{self, MountAttributes};
-use crate::venv::VENV_IN_SANDBOX;
+use crate::venv::{BYTECODE_IN_SANDBOX, VENV_IN_SANDBOX};
 
 pub(crate) use per_task::TaskMounts;
 use plan::{Phase, Plan};
@@ -153,13 +153,15 @@ impl Rootfs {
         if let Some(user) = sandbox.user {
             plan.add_passwd_entry(user, dir, sandbox.image.as_deref())?;
         }
-        if let Some(upload) = &sandbox.upload {
-            plan.dir(Path::new(PROJECT_IN_SANDBOX))?;
-            plan.bind(upload, Path::new(PROJECT_IN_SANDBOX), Phase::ReadOnly)?;
-        }
-        if let Some(venv) = &sandbox.venv {
-            plan.dir(Path::new(VENV_IN_SANDBOX))?;
-            plan.bind(venv, Path::new(VENV_IN_SANDBOX), Phase::ReadOnly)?;
+        for (source, target) in [
+            (&sandbox.upload, PROJECT_IN_SANDBOX),
+            (&sandbox.venv, VENV_IN_SANDBOX),
+            (&sandbox.bytecode, BYTECODE_IN_SANDBOX),
+        ] {
+            if let Some(source) = source {
+                plan.dir(Path::new(target))?;
+                plan.bind(source, Path::new(target), Phase::ReadOnly)?;
+            }
         }
         let socket = Path::new(SOCKET_IN_SANDBOX);
         plan.file(socket)?;
@@ -180,7 +182,10 @@ impl Rootfs {
             RootKind::OneTask => dir.join(TASK_DIR),
             RootKind::WarmSandbox => per_task::attempts_dir(dir).to_owned(),
         };
-        let secrets = spec.secrets.as_ref().map(SecretDir::files);
+        let secrets = match root_kind {
+            RootKind::OneTask => spec.secrets.as_ref().map(SecretDir::files),
+            RootKind::WarmSandbox => per_task::secrets_root(spec).map(Path::to_owned),
+        };
         if let Some(data) = sandbox.root.parent().filter(|data| plan.is_visible(data)) {
             plan.hide(data, [&task_dir].into_iter().chain(&spec.run_dir).chain(&secrets))?;
         }
@@ -191,7 +196,9 @@ impl Rootfs {
         if spec.project.is_some() {
             plan.bind_per_task(&dir.join(WORK_DIR), Path::new(PROJECT_IN_SANDBOX), Phase::Writable)?;
         }
-        if let Some(secrets) = &secrets {
+        if let Some(secrets) = &secrets
+            && root_kind == RootKind::OneTask
+        {
             // All tasks share the tmpfs, and the agent replaces tokens in this directory.
             let seal = MountOp::Seal(plan.staged_path(secrets)?);
             plan.phase(Phase::Writable).push(seal);

@@ -25,7 +25,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 
 use crate::process::Pidfd;
 use crate::progress::socket;
-use crate::record::{FileSpec, LaunchSpec, SandboxSpec};
+use crate::record::{FileSpec, LaunchSpec, PreloadSpec, SandboxSpec};
 use crate::sandbox::init;
 use crate::sandbox::rootfs::{RootKind, Rootfs, TaskMounts};
 use crate::sys::{self, Namespaces};
@@ -33,6 +33,8 @@ use crate::sys::{self, Namespaces};
 /// Maximum age at which a warm sandbox is still reused. The limit ensures that tasks soon see changes to the
 /// host's mounts, users and DNS servers.
 const AGE_MAX: Duration = Duration::from_secs(30);
+/// The same for a sandbox with a preloader, whose imports take much longer to repeat.
+const PRELOADED_AGE_MAX: Duration = Duration::from_secs(600);
 /// Maximum number of leftover progress datagrams to discard between tasks. This is more than a socket can
 /// queue on a typical host.
 const DATAGRAMS_MAX: usize = 1_024;
@@ -59,45 +61,60 @@ pub(crate) struct WarmSandbox {
 struct SandboxKey {
     sandbox: SandboxSpec,
     run_dir: Option<PathBuf>,
+    preload: Option<PreloadSpec>,
     /// Device and inode of each mounted path. They reveal when a directory has been replaced on the host, in
     /// which case the bind mount would still show the old one.
     inodes: Vec<Option<(u64, u64)>>,
 }
 
 impl LaunchSpec {
-    /// Returns true if the task can run in a warm (reused) sandbox, and false if it needs a sandbox of its
-    /// own.
-    pub fn can_use_warm_sandbox(&self) -> bool {
-        let Some(sandbox) = &self.sandbox else { return false };
+    /// Returns why the task needs a sandbox of its own, or `None` if it can run in a warm (reused) one.
+    pub fn warm_sandbox_obstacle(&self) -> Option<&'static str> {
+        let Some(sandbox) = self.sandbox.as_ref().filter(|sandbox| sandbox.user.is_some()) else {
+            return Some("the agent does not run as root, or cannot create sandboxes");
+        };
         // A privileged task could modify the reusable sandbox or access its init process.
         let is_unprivileged = sandbox.user.is_some_and(|user| user != 0)
             && sandbox.capabilities.is_empty()
             && sandbox.devices.is_empty()
             && !sandbox.disable_seccomp;
-        // Secrets, volumes and a hostname must not remain in the shim or the warm sandbox after the task exits.
-        let has_private_data =
-            self.secrets.is_some() || !sandbox.volumes.is_empty() || sandbox.hostname.is_some();
-        // In a warm sandbox, the shim is blocked until the task calls exec, so it could not serve requests
-        // during a download.
-        let has_downloads = self.files.iter().any(FileSpec::is_download);
-        // Only a v2 cgroup can reliably confirm that no process of a task remains.
-        is_unprivileged && !has_private_data && !has_downloads && self.cgroups.unified.is_some()
+        let is_wrapped = |preload: &PreloadSpec| preload.command[0] != self.command[0];
+        let obstacles = [
+            (!is_unprivileged, "the task has devices or `security` settings"),
+            // Secrets, volumes and a hostname must not remain in the shim or the warm sandbox after the task exits.
+            // `preload` accepts that the shim outlives a task's secrets.
+            (self.secrets.is_some() && self.preload.is_none(), "the task has secrets"),
+            (!sandbox.volumes.is_empty(), "the task has volumes"),
+            (sandbox.hostname.is_some(), "the task is an instance of a service"),
+            // In a warm sandbox, the shim is blocked until the task calls exec, so it could not serve requests
+            // during a download.
+            (self.files.iter().any(FileSpec::is_download), "the task downloads files"),
+            (self.preload.as_ref().is_some_and(is_wrapped), "the task has a cloud connection"),
+            // Only a v2 cgroup can reliably confirm that no process of a task remains.
+            (self.cgroups.unified.is_none(), "the node has no cgroup v2 hierarchy"),
+        ];
+        obstacles.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
 }
 
 impl SandboxKey {
     fn new(spec: &LaunchSpec) -> Option<SandboxKey> {
-        let sandbox = spec.sandbox.as_ref().filter(|_| spec.can_use_warm_sandbox())?;
+        let sandbox = spec.sandbox.as_ref().filter(|_| spec.warm_sandbox_obstacle().is_none())?;
+        // Other tasks join their network when they start, but a fork stays in that of its preloader.
+        let network = sandbox.network.clone().filter(|_| spec.preload.is_some());
         let paths = sandbox
             .read_only_paths
             .iter()
             .chain(&sandbox.writable_paths)
             .chain(&sandbox.upload)
             .chain(&sandbox.venv)
+            .chain(&sandbox.bytecode)
+            .chain(&network)
             .chain(&sandbox.hosts)
             .chain(&sandbox.image);
         Some(SandboxKey {
-            sandbox: SandboxSpec { network: None, ..sandbox.clone() },
+            sandbox: SandboxSpec { network: network.clone(), ..sandbox.clone() },
+            preload: spec.preload.clone(),
             run_dir: spec.run_dir.clone(),
             inodes: paths
                 .map(|path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino())))
@@ -107,20 +124,19 @@ impl SandboxKey {
 }
 
 impl WarmSandbox {
-    /// Returns a warm sandbox for the task in the current directory `dir`, reusing `last` if possible.
-    /// Returns `None` if the task cannot use one. Errors are ignored, because the fallback to a cold start
-    /// reports them.
-    pub(crate) fn for_task(last: Option<WarmSandbox>, spec: &LaunchSpec, dir: &Path) -> Option<WarmSandbox> {
-        let key = SandboxKey::new(spec)?;
-        let is_reusable = |last: &WarmSandbox| {
-            last.key == key && last.created_at.elapsed() < AGE_MAX && !last.init.exits_within(Duration::ZERO)
-        };
-        last.filter(is_reusable)
-            .filter(WarmSandbox::drain_progress)
-            .or_else(|| WarmSandbox::create(key, spec, dir))
+    /// Returns true if this sandbox can be reused for the task.
+    pub(crate) fn can_run(&self, spec: &LaunchSpec) -> bool {
+        let age_max = if spec.preload.is_some() { PRELOADED_AGE_MAX } else { AGE_MAX };
+        SandboxKey::new(spec).is_some_and(|key| key == self.key)
+            && self.created_at.elapsed() < age_max
+            && !self.init.exits_within(Duration::ZERO)
+            && self.drain_progress()
     }
 
-    fn create(key: SandboxKey, spec: &LaunchSpec, dir: &Path) -> Option<WarmSandbox> {
+    /// Creates a warm sandbox for the task in the current directory `dir`. Returns `None` if the task cannot use one. Errors
+    /// are ignored, because the fallback to a cold start reports them.
+    pub(crate) fn create(spec: &LaunchSpec, dir: &Path) -> Option<WarmSandbox> {
+        let key = SandboxKey::new(spec)?;
         let root = Rootfs::plan(&key.sandbox, dir, spec, RootKind::WarmSandbox).ok()?;
         if TaskMounts::would_hide(&root, dir, spec) {
             return None;
@@ -151,10 +167,15 @@ impl WarmSandbox {
             created_at: Instant::now(),
         };
         ready_reader.read_exact(&mut [0]).ok()?;
-        // Drop all capabilities. This task needs none, and all later tasks of this shim belong to the same
-        // array.
+        // Drop all capabilities. This task needs none, and the agent sends this shim only tasks that
+        // can use a warm sandbox.
         sys::drop_capabilities(&[]);
         Some(warm)
+    }
+
+    /// Returns true if the last task has left nothing in an IPC namespace that the next one can reuse.
+    pub(crate) fn has_empty_ipc(&self) -> bool {
+        self.ipc.as_ref().is_some_and(IpcNamespace::is_empty)
     }
 
     /// Frees any shared memory, semaphores and message queues that a task left behind.

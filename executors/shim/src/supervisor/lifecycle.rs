@@ -17,11 +17,14 @@ use nix::unistd::{dup2_stdout, setsid};
 
 use crate::launch::secrets::SecretDir;
 use crate::launch::{self, Task, WORK_DIR, files, run_dir};
+use crate::preload::Preloader;
 use crate::process::Process;
 use crate::progress::socket::{self, PROGRESS_SOCKET, ProgressSocket};
 use crate::project::Project;
 use crate::record::preallocated::PreallocatedRecord;
-use crate::record::{EXIT_FILE, ExitRecord, LaunchSpec, Outcome, RUN_FILE, Record, RunRecord, format, fsync};
+use crate::record::{
+    BuildSpec, EXIT_FILE, ExitRecord, LaunchSpec, Outcome, RUN_FILE, Record, RunRecord, format, fsync,
+};
 use crate::sandbox::rootfs::{TASK_DIR, TMP_DIR};
 use crate::sandbox::warm::WarmSandbox;
 use crate::supervisor::control::Server;
@@ -69,6 +72,7 @@ fn run_attempts(dir: &Path, channel: Option<BorrowedFd<'_>>) -> io::Result<()> {
         channel,
         reusable: channel.is_some(),
         warm: None,
+        preloader: None,
     };
     loop {
         shim.serve(spec)?;
@@ -86,6 +90,16 @@ struct Shim<'a> {
     channel: Option<BorrowedFd<'a>>,
     reusable: bool,
     warm: Option<WarmSandbox>,
+    /// The preloader in `warm`.
+    preloader: Option<Preloader>,
+}
+
+/// Work that precedes the task, as a process with the task's limits and logs. An attempt has at most one.
+enum Preparation {
+    Environment(Build),
+    Bytecode(Build),
+    /// A new preloader imports its modules.
+    Imports,
 }
 
 impl Shim<'_> {
@@ -93,6 +107,7 @@ impl Shim<'_> {
     fn serve(&mut self, mut spec: LaunchSpec) -> io::Result<()> {
         let dir = std::env::current_dir()?;
         create_task_dirs(Path::new("."), &spec)?;
+        let (_bytecode_lease, compilation) = lease_bytecode(&mut spec).unzip();
         // Prepare the files and secrets before creating the run record, whose existence suggests that the
         // task has started.
         let prepared = prepare_files(&spec).and_then(|()| substitute_secrets(&mut spec));
@@ -104,16 +119,16 @@ impl Shim<'_> {
                 .and_then(|acquired| lease.insert(acquired).pending_build())
                 .map_err(launch::Error::VenvCache)
         });
+        let build = build.map(|build| {
+            build.map(Preparation::Environment).or(compilation.flatten().map(Preparation::Bytecode))
+        });
         self.reusable &= matches!(build, Ok(None));
-        let last = self.warm.take().filter(|_| self.reusable);
-        if self.reusable {
-            self.warm = WarmSandbox::for_task(last, &spec, &dir);
-        }
+        self.select_sandbox(&spec, &dir);
         let mut resources = Resources::new(&spec, self.warm.as_ref())?;
-        match build
-            .and_then(|build| Ok((self.start(&spec, &dir, build.as_ref(), &mut resources.control)?, build)))
-        {
-            Ok((task, build)) => self.reusable &= self.supervise(&spec, &dir, task, build, resources)?,
+        match build.and_then(|build| self.start(&spec, &dir, build, &mut resources.control)) {
+            Ok((task, preparation)) => {
+                self.reusable &= self.supervise(&spec, &dir, task, preparation, resources)?
+            }
             Err(error) => {
                 self.reusable = false;
                 let record = ExitRecord::not_started(error.to_string(), error.failure_source());
@@ -125,40 +140,54 @@ impl Shim<'_> {
         Ok(())
     }
 
-    /// Starts the attempt's first process: the builder if there is a build, or else the task.
-    fn start(
-        &self,
-        spec: &LaunchSpec,
-        dir: &Path,
-        build: Option<&Build>,
-        control: &mut Server,
-    ) -> Result<Task, launch::Error> {
-        let Some((venv, build)) = spec.venv.as_ref().zip(build) else {
-            return launch::launch(spec, dir, self.warm.as_ref(), None, control);
-        };
-        let mut builder = venv.builder(spec);
-        substitute_secrets(&mut builder)?;
-        // The task's secret files are not mounted.
-        builder.secrets = None;
-        let own_dir = dir.join(BUILDER_DIR);
-        let owner = spec.sandbox.as_ref().and_then(|sandbox| sandbox.user).map(|user| (user, user));
-        let project = spec.project.as_ref().map(|source| Project::for_builder(source, &own_dir));
-        create_dir(&own_dir)
-            .and_then(|()| create_task_dirs(&own_dir, spec))
-            .and_then(|()| project.map_or(Ok(()), |project| project.copy(owner)))
-            .and_then(|()| symlink(dir.join(PROGRESS_SOCKET), own_dir.join(PROGRESS_SOCKET)))
-            .map_err(launch::Error::Files)?;
-        launch::launch(&builder, &own_dir, None, Some(&build.lock), control)
+    /// Keeps, replaces or drops the warm sandbox, and with it the preloader.
+    fn select_sandbox(&mut self, spec: &LaunchSpec, dir: &Path) {
+        let has_room =
+            self.preloader.as_ref().is_none_or(|preloader| preloader.is_alive() && preloader.fits(spec));
+        self.warm.take_if(|warm| !(self.reusable && has_room && warm.can_run(spec)));
+        if self.warm.is_none() {
+            self.preloader = None;
+            self.warm = self.reusable.then(|| WarmSandbox::create(spec, dir)).flatten();
+        }
     }
 
-    /// Supervises a started task and records its result. Returns true if the task has no processes left and
-    /// no new ones can appear.
+    /// Starts the attempt's first process: that of the returned preparation, or else the task.
+    fn start(
+        &mut self,
+        spec: &LaunchSpec,
+        dir: &Path,
+        build: Option<Preparation>,
+        control: &mut Server,
+    ) -> Result<(Task, Option<Preparation>), launch::Error> {
+        if let (Some(Preparation::Environment(pending)), Some(venv)) = (&build, &spec.venv) {
+            return Ok((start_builder(venv, spec, dir, pending, control)?, build));
+        }
+        if let (Some(Preparation::Bytecode(pending)), Some(bytecode)) = (&build, &spec.bytecode) {
+            // The compiler only reads the upload.
+            let spec = LaunchSpec { project: None, ..spec.clone() };
+            if let Ok(compiler) = start_builder(bytecode, &spec, dir, pending, control) {
+                return Ok((compiler, build));
+            }
+        }
+        match (&mut self.preloader, self.warm.as_ref().zip(spec.preload.as_ref())) {
+            (Some(preloader), _) => Ok((preloader.fork(spec, dir)?, None)),
+            (None, Some((warm, preload))) => {
+                let (preloader, imports) = Preloader::start(preload, spec, dir, warm, control)?;
+                self.preloader = Some(preloader);
+                Ok((imports, Some(Preparation::Imports)))
+            }
+            (None, None) => Ok((launch::launch(spec, dir, self.warm.as_ref(), None, control)?, None)),
+        }
+    }
+
+    /// Supervises a started task and records its result. Returns true if the task has no processes left, no new ones can
+    /// appear, and its preloader, if any, can fork another task.
     fn supervise(
-        &self,
+        &mut self,
         spec: &LaunchSpec,
         dir: &Path,
         task: Task,
-        build: Option<Build>,
+        preparation: Option<Preparation>,
         resources: Resources,
     ) -> io::Result<bool> {
         let Resources { control, progress, mut run, exit } = resources;
@@ -167,7 +196,11 @@ impl Shim<'_> {
         notify_agent(&format!("started {started_ms}"));
         let child = task.child.as_raw();
         let mut supervisor = Supervisor::new(spec, task, control, progress, &self.sigchld);
-        if self.warm.is_none() || !supervisor.exits_within(FAST_PATH_WINDOW) {
+        if spec.preload.is_some() && self.warm.is_none() && preparation.is_none() {
+            let reason = spec.warm_sandbox_obstacle().unwrap_or("this node cannot reuse the task's sandbox");
+            supervisor.log(&format!("warning: `preload` has no effect, because {reason}"));
+        }
+        if self.warm.is_none() || preparation.is_some() || !supervisor.exits_within(FAST_PATH_WINDOW) {
             if let Err(error) = supervisor.periodic_check() {
                 // Until the socket is bound, the agent can stop the task only by killing its cgroup.
                 log_line(&format!("cannot bind the control socket; will retry: {error}"));
@@ -190,11 +223,14 @@ impl Shim<'_> {
             }
             self.channel.into_iter().for_each(fork_server::notify_running);
         }
-        let result = match build {
-            Some(build) => build_and_run(&mut supervisor, spec, dir, build),
+        let result = match preparation {
+            Some(preparation) => {
+                prepare_and_run(&mut supervisor, spec, dir, preparation, self.preloader.as_mut())
+            }
             None => supervisor.run(),
         };
-        let record = exit_record(spec, result, started_ms, started_boot_ms);
+        let mut record = exit_record(spec, result, started_ms, started_boot_ms);
+        record.memory_peak += self.preloader.as_ref().map_or(0, Preloader::memory);
         fsync::sync_output(Path::new("."));
         write_exit_record(exit, &record)?;
         if record.has_survivors {
@@ -202,33 +238,96 @@ impl Shim<'_> {
             supervisor.kill_survivors();
             return Ok(false);
         }
-        Ok(!supervisor.had_exec_session())
+        let is_sealed = !supervisor.had_exec_session();
+        let Some(preloader) = &mut self.preloader else { return Ok(is_sealed) };
+        let is_intact = supervisor.has_parked_preloader()
+            && matches!(record.outcome, Outcome::Exited(_) | Outcome::Signaled(_))
+            && !record.stopped
+            && !record.oom
+            && self.warm.as_ref().is_some_and(WarmSandbox::has_empty_ipc);
+        // The supervisor may have a thread, and the shim must be single-threaded when it forks.
+        drop(supervisor);
+        Ok(is_sealed && is_intact && preloader.release(spec))
     }
 }
 
-/// Supervises the builder, publishes its environment, and then runs the task. The builder's exit code never becomes
+/// Protects the project's bytecode from eviction, or else removes it from the spec. Also returns its build if it is missing
+/// and no other task is compiling it.
+fn lease_bytecode(spec: &mut LaunchSpec) -> Option<(Lease, Option<Build>)> {
+    let sandbox = spec.sandbox.as_mut()?;
+    let dir = sandbox.bytecode.take()?;
+    let lease = Lease::acquire(&spec.bytecode.as_ref()?.entry).ok()?;
+    let build = lease.pending_build().ok()?;
+    sandbox.bytecode = build.is_none().then_some(dir);
+    Some((lease, build.filter(|build| build.lock.try_lock().is_ok())))
+}
+
+/// Starts the builder of a cache entry, in a directory of its own.
+fn start_builder(
+    entry: &BuildSpec,
+    spec: &LaunchSpec,
+    dir: &Path,
+    build: &Build,
+    control: &mut Server,
+) -> Result<Task, launch::Error> {
+    let mut builder = entry.builder(spec);
+    substitute_secrets(&mut builder)?;
+    // The task's secret files are not mounted.
+    builder.secrets = None;
+    let own_dir = dir.join(BUILDER_DIR);
+    let owner = spec.sandbox.as_ref().and_then(|sandbox| sandbox.user).map(|user| (user, user));
+    let project = spec.project.as_ref().map(|source| Project::for_builder(source, &own_dir));
+    create_dir(&own_dir)
+        .and_then(|()| create_task_dirs(&own_dir, spec))
+        .and_then(|()| project.map_or(Ok(()), |project| project.copy(owner)))
+        .and_then(|()| symlink(dir.join(PROGRESS_SOCKET), own_dir.join(PROGRESS_SOCKET)))
+        .map_err(launch::Error::Files)?;
+    launch::launch(&builder, &own_dir, None, Some(&build.lock), control)
+}
+
+/// Supervises a preparation, publishes its result, and then runs the task. The preparation's exit code never becomes
 /// the task's, where it could count as a success or a skip.
-fn build_and_run(supervisor: &mut Supervisor<'_>, spec: &LaunchSpec, dir: &Path, build: Build) -> TaskResult {
-    let built = supervisor.run_builder();
-    let Outcome::Exited(code) = built.outcome else { return built };
-    if built.stopped || built.has_survivors || spec.cgroups.oom_kills() > 0 {
-        return TaskResult { outcome: Outcome::Signaled(libc::SIGKILL), ..built };
+fn prepare_and_run(
+    supervisor: &mut Supervisor<'_>,
+    spec: &LaunchSpec,
+    dir: &Path,
+    preparation: Preparation,
+    preloader: Option<&mut Preloader>,
+) -> TaskResult {
+    let prepared = supervisor.run_preparation();
+    let Outcome::Exited(code) = prepared.outcome else { return prepared };
+    if prepared.stopped || prepared.has_survivors || spec.cgroups.oom_kills() > 0 {
+        return TaskResult { outcome: Outcome::Signaled(libc::SIGKILL), ..prepared };
     }
-    let published = if code == 0 {
-        build.publish().map_err(|error| format!("cannot add it to the cache: {error}"))
-    } else {
-        Err(build.into_failure())
+    let published = match preparation {
+        Preparation::Environment(build) if code == 0 => {
+            build.publish().map_err(|error| format!("cannot add it to the cache: {error}"))
+        }
+        Preparation::Environment(build) => Err(build.into_failure()),
+        // A task needs no bytecode, and the next one tries again.
+        Preparation::Bytecode(build) if code == 0 => build.publish().or(Ok(())),
+        Preparation::Bytecode(build) => {
+            drop(build);
+            Ok(())
+        }
+        Preparation::Imports => Ok(()),
     };
-    match published.map_err(launch::Error::VenvBuild).and_then(|()| supervisor.start_task(dir)) {
-        Ok(pid) => {
-            if let Err(error) = update_run_record(pid) {
+    let started = published.map_err(launch::Error::VenvBuild).and_then(|()| match preloader {
+        Some(preloader) if code == 0 && supervisor.has_parked_preloader() => preloader.fork(spec, dir),
+        Some(preloader) => Err(preloader.failure()),
+        None => launch::launch(spec, dir, None, None, supervisor.control()),
+    });
+    match started {
+        Ok(task) => {
+            if let Err(error) = update_run_record(task.child.as_raw()) {
                 log_line(&format!("cannot update {RUN_FILE}: {error}"));
             }
+            supervisor.continue_with(task);
             supervisor.run()
         }
         Err(error) => {
             let outcome = Outcome::NotStarted { cause: error.to_string(), source: error.failure_source() };
-            TaskResult { outcome, ..built }
+            TaskResult { outcome, ..prepared }
         }
     }
 }

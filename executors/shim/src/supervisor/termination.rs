@@ -65,6 +65,11 @@ impl Termination {
         Termination { processes, reaped: false, stopping: false, status_queried: false, kill_at: None }
     }
 
+    /// Starts over with the processes that follow a task's preparation.
+    pub(crate) fn restart(&mut self, processes: TaskProcesses) {
+        *self = Termination { status_queried: self.status_queried, ..Termination::new(processes) };
+    }
+
     pub(crate) fn processes(&self) -> &TaskProcesses {
         &self.processes
     }

@@ -85,6 +85,7 @@ impl Launcher {
             no_network,
             upload: upload.clone(),
             venv: None,
+            bytecode: None,
             resolv_conf: network
                 .as_ref()
                 .and(self.host.isolation.networks.as_ref())
@@ -148,6 +149,8 @@ impl Launcher {
             // A transfer only reads the upload.
             project: project.filter(|_| launch.params.program != executor::Program::Transfer),
             venv: None,
+            bytecode: None,
+            preload: None,
             secrets: None,
             cgroups: CgroupSet::default(),
             shim_cgroups: Vec::new(),
@@ -159,6 +162,7 @@ impl Launcher {
         };
         if let executor::Program::Python { python, .. } = &launch.params.program {
             self.host.python.prepare(launch, python, upload.as_deref(), &mut spec)?;
+            spec.preload = python::preload_spec(launch, python, &spec, config.secrets.root());
         }
         Ok(spec)
     }

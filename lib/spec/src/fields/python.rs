@@ -26,6 +26,9 @@ object! {
         optional dependencies: FreeText, aka "project", aka "requirements_file";
         /// Package index to install from. Defaults to the node's.
         optional index: IndexFields, aka "index_url", aka "index_urls";
+        /// Modules to import once for consecutive tasks of a run on a node, such as `[pandas]`. Each task starts as a
+        /// fork of the process that has imported them.
+        optional preload: Vec<Spanned<FreeText>>, aka "preload_modules";
     }
 }
 

@@ -4,7 +4,7 @@ use berth_types::job_spec::{PackageIndex, ProgramSpec, Python, PythonEntry};
 use serde_json::Value;
 
 use crate::fields::{IndexFields, PythonFields};
-use crate::reader::{Reader, Slot};
+use crate::reader::{Reader, Slot, Spanned};
 use crate::shape::Shape;
 use crate::shape::text::FreeText;
 use crate::syntax::tree::Node;
@@ -42,12 +42,12 @@ impl Shape for PythonShape {
                 return reader.reject(reader.invalid_value(node.span, message));
             }
         };
-        let requirements = fields.requirements.value().into_iter().flatten();
         let python = Python {
             entry,
-            requirements: requirements.map(|requirement| requirement.value.0.clone()).collect(),
+            requirements: texts(&fields.requirements),
             dependencies: text(&fields.dependencies),
             index: fields.index.value().and_then(IndexFields::build),
+            preload: texts(&fields.preload),
         };
         match python.validation_error() {
             Some(error) => reader.reject(reader.invalid_value(node.span, error)),
@@ -74,6 +74,10 @@ fn text(slot: &Slot<FreeText>) -> Option<String> {
     slot.value().map(|text| text.0.clone())
 }
 
+fn texts(slot: &Slot<Vec<Spanned<FreeText>>>) -> Vec<String> {
+    slot.value().into_iter().flatten().map(|text| text.value.0.clone()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use berth_types::job_spec::JobSpec;
@@ -95,7 +99,7 @@ mod tests {
     fn inherits_defaults_and_round_trips() {
         for (python, needs_upload) in [
             ("code: 'print(f\"${1}\")', args: ['${run.date}']", false),
-            ("module: a.b, dependencies: c/pyproject.toml", true),
+            ("module: a.b, dependencies: c/pyproject.toml, preload: [d.e]", true),
             ("script: a.py, index: { url: 'https://a', username: b, password: '${secrets.c}' }", true),
         ] {
             let job = job(python).unwrap();
@@ -113,6 +117,7 @@ mod tests {
             ("script: ../a.py", "relative"),
             ("module: a, dependencies: /etc/shadow", "relative"),
             ("module: a/b", "module name"),
+            ("module: a, preload: [scikit-learn]", "module names"),
             ("module: a, requirements: ['-r x']", "one dependency"),
             ("module: a, index: { url: 'https://a:b@c' }", "credentials"),
             ("module: a, args: ['${secrets.a}']", "command line"),

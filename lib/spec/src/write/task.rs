@@ -125,7 +125,7 @@ fn fake(FakeProgram { runs_for, fail_first, exit_code, output }: &FakeProgram) -
         .field("output", quoted(output))
 }
 
-fn python(Python { entry, requirements, dependencies, index }: &Python, args: &[Template]) -> Map {
+fn python(Python { entry, requirements, dependencies, index, preload }: &Python, args: &[Template]) -> Map {
     let index = index.as_ref().map(|PackageIndex { url, username, password_secret }| {
         let password = password_secret.as_ref().map(|name| quoted(format_args!("${{secrets.{name}}}")));
         Map::new()
@@ -140,6 +140,7 @@ fn python(Python { entry, requirements, dependencies, index }: &Python, args: &[
         .non_empty("requirements", list(requirements, quoted))
         .optional("dependencies", dependencies.as_ref().map(quoted))
         .optional("index", index)
+        .non_empty("preload", list(preload, quoted))
 }
 
 fn approval(Approval { message, role, on_timeout }: &Approval) -> Map {

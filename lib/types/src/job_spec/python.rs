@@ -8,6 +8,8 @@ use crate::name::is_secret_name;
 
 /// The maximum number of `requirements`.
 const REQUIREMENTS_MAX: usize = 256;
+/// The maximum number of modules in `preload`.
+const PRELOAD_MAX: usize = 64;
 /// The maximum length of a requirement, a module name or a setting of the index, in bytes.
 const LINE_BYTES_MAX: usize = 1_024;
 
@@ -21,9 +23,11 @@ pub struct Python {
     pub dependencies: Option<String>,
     /// `None` uses the node's default.
     pub index: Option<PackageIndex>,
+    /// Modules that are imported once, by a process from which the tasks of a run are forked (`docs/adr/0154`).
+    pub preload: Vec<String>,
 }
 
-canonical!(Python { 1: entry, 2: requirements, 3: dependencies, 4: index });
+canonical!(Python { 1: entry, 2: requirements, 3: dependencies, 4: index, 5: preload });
 
 /// What the interpreter runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,10 +64,9 @@ impl PythonEntry {
     }
 
     fn validation_error(&self) -> Option<String> {
-        let is_name = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_alphanumeric() || c == '_');
         match self {
             PythonEntry::Script(path) => path_error("script", path),
-            PythonEntry::Module(name) => (!is_line(name) || !name.split('.').all(is_name))
+            PythonEntry::Module(name) => (!is_module_name(name))
                 .then(|| "`module` must be a module name such as `etl.load`".to_owned()),
             PythonEntry::Code(text) => {
                 (text.is_empty() || text.len() > TEXT_BYTES_MAX || text.contains('\0'))
@@ -112,6 +115,11 @@ impl Python {
         if !self.requirements.iter().all(is_specifier) {
             return Some("each of `requirements` must be one dependency, such as `pandas>=2`".to_owned());
         }
+        if self.preload.len() > PRELOAD_MAX || !self.preload.iter().all(|name| is_module_name(name)) {
+            return Some(format!(
+                "`preload` must list at most {PRELOAD_MAX} module names as `import` takes them, such as `sklearn.svm`"
+            ));
+        }
         self.entry
             .validation_error()
             .or_else(|| path_error("dependencies", self.dependencies.as_ref()?))
@@ -142,6 +150,11 @@ impl PackageIndex {
             None
         }
     }
+}
+
+fn is_module_name(text: &str) -> bool {
+    let is_name = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_alphanumeric() || c == '_');
+    is_line(text) && text.split('.').all(is_name)
 }
 
 fn is_line(text: &str) -> bool {

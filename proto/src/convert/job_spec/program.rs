@@ -34,6 +34,7 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
                     None => return Err(Error::at("python.entry", ErrorKind::Missing)),
                 },
                 requirements: python.requirements,
+                preload: python.preload,
                 dependencies: python.dependencies,
                 index: python.index.map(|index| PackageIndex {
                     url: index.url,
@@ -177,6 +178,7 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
             }),
             args: to_strings(args),
             requirements: python.requirements.clone(),
+            preload: python.preload.clone(),
             dependencies: python.dependencies.clone(),
             index: python.index.clone().map(|index| v1::PackageIndex {
                 url: index.url,

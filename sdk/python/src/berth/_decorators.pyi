@@ -9,11 +9,13 @@ R = TypeVar("R")
 
 class FunctionFields(SharedFields, total=False):
     requirements: Sequence[str]
+    preload: Sequence[str]
     secrets: Sequence[str]
     serializer: Literal["pickle"]
 
 class FunctionJobFields(JobFields, total=False):
     requirements: Sequence[str]
+    preload: Sequence[str]
     python: Table
 
 class _Decorated(Generic[P, R]):

@@ -1,9 +1,11 @@
 //! The per-task mounts that are added to the root filesystem of a warm (reusable) sandbox.
 
+use std::ffi::CString;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
+use nix::mount::{MntFlags, umount2};
 
 use super::plan::c_string;
 use super::system::{SHARED_MEMORY, TMP, shared_memory};
@@ -19,6 +21,10 @@ use crate::sys::MountAttributes;
 pub(crate) struct TaskMounts {
     ops: Vec<MountOp>,
     visible: Vec<PathBuf>,
+    /// The directories that start out empty.
+    fresh: Vec<PathBuf>,
+    /// The mount points that are not inside another one. The task cannot change their paths.
+    outermost: Vec<CString>,
 }
 
 impl TaskMounts {
@@ -28,28 +34,42 @@ impl TaskMounts {
     /// # Errors
     /// Returns an error if one of the paths no longer exists.
     pub(crate) fn plan(dir: &Path, spec: &LaunchSpec) -> io::Result<TaskMounts> {
-        let mut mounts = TaskMounts::default();
+        let mut mounts = TaskMounts {
+            fresh: fresh_dirs(dir, spec).map(Path::to_owned).collect(),
+            ..TaskMounts::default()
+        };
         mounts.attach(&dir.join(TMP_DIR), Path::new(TMP), MountAttributes::NONE)?;
-        mounts.ops.push(shared_memory(c_string(Path::new(SHARED_MEMORY))?));
+        mounts.mount(Path::new(SHARED_MEMORY), shared_memory)?;
         if let Some(cgroup) = visible_cgroup(spec) {
             mounts.attach(cgroup, Path::new(CGROUP_DIR), MountAttributes::READ_ONLY)?;
         }
         if spec.project.is_some() {
             mounts.attach(&dir.join(WORK_DIR), Path::new(PROJECT_IN_SANDBOX), MountAttributes::NONE)?;
         }
-        mounts.dirs(attempts_dir(dir), dir)?;
-        mounts.ops.push(MountOp::empty_tmpfs(c_string(attempts_dir(dir))?));
+        mounts.mount(attempts_dir(dir), MountOp::empty_tmpfs)?;
         for path in [&dir.join(TASK_DIR)].into_iter().chain(&spec.run_dir) {
-            mounts.dirs(path, dir)?;
             mounts.attach(path, path, MountAttributes::NONE)?;
             mounts.visible.push(path.clone());
+        }
+        if let Some((secrets, root)) = spec.secrets.as_ref().zip(secrets_root(spec)) {
+            mounts.mount(root, MountOp::empty_tmpfs)?;
+            mounts.attach(&secrets.files(), &secrets.files(), MountAttributes::READ_ONLY)?;
+        }
+        Ok(mounts)
+    }
+
+    /// Returns the mounts of a process that belongs to no attempt: only temporary directories, in memory.
+    pub(crate) fn scratch() -> io::Result<TaskMounts> {
+        let mut mounts = TaskMounts::default();
+        for path in [TMP, SHARED_MEMORY] {
+            mounts.mount(Path::new(path), shared_memory)?;
         }
         Ok(mounts)
     }
 
     /// Returns true if a task's own mounts would hide a path that is visible in the warm (reusable) sandbox.
     pub(crate) fn would_hide(warm: &Rootfs, dir: &Path, spec: &LaunchSpec) -> bool {
-        let mount_points = || fresh_dirs(dir).into_iter().chain(spec.run_dir.as_deref());
+        let mount_points = || fresh_dirs(dir, spec).chain(spec.run_dir.as_deref());
         warm.visible.iter().any(|visible| mount_points().any(|mount_point| visible.starts_with(mount_point)))
     }
 
@@ -65,23 +85,43 @@ impl TaskMounts {
         apply_all(&self.ops)
     }
 
+    /// Undoes [`TaskMounts::apply`]. Allocates nothing.
+    pub(crate) fn remove(&self) -> Result<(), Errno> {
+        let flags = MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW;
+        self.outermost.iter().rev().try_for_each(|at| umount2(at.as_c_str(), flags))
+    }
+
     fn attach(&mut self, from: &Path, at: &Path, attributes: MountAttributes) -> io::Result<()> {
-        self.ops.push(MountOp::Attach {
-            detached: DetachedMount::unmapped(from, attributes)?,
-            at: c_string(at)?,
-        });
+        let detached = DetachedMount::unmapped(from, attributes)?;
+        self.mount(at, |at| MountOp::Attach { detached, at })
+    }
+
+    fn mount(&mut self, at: &Path, op: impl FnOnce(CString) -> MountOp) -> io::Result<()> {
+        if self.fresh_parent(at).is_none() {
+            self.outermost.push(c_string(at)?);
+        }
+        self.dirs(at)?;
+        self.ops.push(op(c_string(at)?));
         Ok(())
     }
 
     /// Creates `path` and its ancestors, if they are inside a directory that starts out empty for each task.
-    fn dirs(&mut self, path: &Path, dir: &Path) -> io::Result<()> {
-        let is_fresh = |parent: &&Path| fresh_dirs(dir).iter().any(|fresh| parent.starts_with(fresh));
-        if let Some(parent) = path.parent().filter(is_fresh) {
-            self.dirs(parent, dir)?;
+    fn dirs(&mut self, path: &Path) -> io::Result<()> {
+        if let Some(parent) = self.fresh_parent(path) {
+            self.dirs(parent)?;
             self.ops.push(MountOp::Dir(c_string(path)?));
         }
         Ok(())
     }
+
+    fn fresh_parent<'a>(&self, path: &'a Path) -> Option<&'a Path> {
+        path.parent().filter(|parent| self.fresh.iter().any(|fresh| parent.starts_with(fresh)))
+    }
+}
+
+/// Returns the parent of the secrets of the tasks in a warm sandbox. Only forked tasks can have any.
+pub(super) fn secrets_root(spec: &LaunchSpec) -> Option<&Path> {
+    spec.preload.as_ref().map(|preload| preload.secrets_root.as_path())
 }
 
 /// Returns the parent of all attempt directories.
@@ -90,6 +130,8 @@ pub(super) fn attempts_dir(dir: &Path) -> &Path {
 }
 
 /// Returns the directories that start out empty for each task. `/var/tmp` is a symlink to `/tmp`.
-fn fresh_dirs(dir: &Path) -> [&Path; 4] {
+fn fresh_dirs<'a>(dir: &'a Path, spec: &'a LaunchSpec) -> impl Iterator<Item = &'a Path> {
     [Path::new(TMP), Path::new("/var/tmp"), Path::new(SHARED_MEMORY), attempts_dir(dir)]
+        .into_iter()
+        .chain(secrets_root(spec))
 }

@@ -164,13 +164,16 @@ class FunctionJob(Job):
         if executor := next((key for key in ("docker", "exec") if key in entry), None):
             if _python_settings(entry, {}):
                 raise GraphError(
-                    f"`{entry['name']}` sets `{executor}`, so it cannot have `requirements` or `python`"
+                    f"`{entry['name']}` sets `{executor}`, "
+                    "so it cannot have `requirements`, `preload` or `python`"
                 )
             interpreter = _as_list(entry[executor].get("command", "python3"))
             command = [*interpreter, f"${{spec.dir}}/{_project.ENTRY_POINT}", *arguments]
             entry[executor] = {**entry[executor], "command": command}
             return
         python = _python_settings(entry, self._python)
+        if python.get("preload"):
+            python["preload"] = [*_as_list(python["preload"]), "berth._runtime", "berth._decorators"]
         if self._file and self._file.is_relative_to(self._root):
             manifest = _project.manifest(self._file, _project.find_project(self._file), self._root)
             # These are the default.
@@ -214,8 +217,10 @@ def _as_list(value: Any) -> list[Any]:
 
 
 def _python_settings(fields: dict[str, Any], inherited: Mapping[str, Any]) -> dict[str, Any]:
-    """Removes `python` and `requirements` from the fields, and adds them to the inherited settings."""
+    """Moves `python`, `requirements` and `preload` from the fields to a copy of the inherited settings."""
     own = fields.pop("python", {})
+    if "preload" in fields:
+        own = {**own, "preload": _as_list(fields.pop("preload"))}
     if reserved := sorted(own.keys() & {"script", "module", "code", "args"}):
         raise GraphError(f"a function cannot set `python.{reserved[0]}`; use `berth.step`")
     lists = [inherited.get("requirements", []), own.get("requirements", []), fields.pop("requirements", [])]

@@ -1,7 +1,7 @@
 """Carries out one function call on a node: imports its module, reads its inputs and writes its result.
 
-Uploads have no bytecode, so every task compiles what it imports. Whatever some tasks do not need is therefore
-in other modules. `_authoring.job` describes the call, in `CALL_FILE`.
+Every task imports this module, so whatever some tasks do not need is in other ones.
+`_authoring.job` describes the call, in `CALL_FILE`.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import _signal  # type: ignore[import-not-found]
 import os
 import sys
+import time
 
 from .. import _context
 from .._values import FILE_PREFIX, RESULT, CodecError, Decoder, Encoder, from_line, to_line
@@ -22,6 +23,8 @@ CALL_FILE = f"{DIRECTORY}/call.json"
 SKIP_EXIT_CODE = 219
 _UNFINISHED = "unfinished"
 """A file next to the output until there is a result. The agent fails a task that leaves it there."""
+_SLOW_IMPORT_SECONDS = 0.3
+"""The CPU time from which an import is worth preloading."""
 _STOP_SIGNALS = ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
 _LOG_FORMAT = "%(levelname)s %(filename)s:%(lineno)d %(message)s"
 
@@ -71,7 +74,10 @@ def _run(root: str, task_dir: str) -> None:
     process = os.getpid()
     sys.path[1:1] = [os.path.normpath(os.path.join(root, path)) for path in call["path"]]
     _context.defined_jobs = []
+    known, started = set(sys.modules), time.process_time()
     __import__(call["module"])
+    import_seconds, imported_at = time.process_time() - started, time.monotonic()
+    imported = sys.modules.keys() - known
     jobs, _context.defined_jobs = _context.defined_jobs, None
     if "job" in call:
         from .._authoring.job import replayed_function
@@ -99,6 +105,8 @@ def _run(root: str, task_dir: str) -> None:
     if os.getpid() != process:
         # A child that the function has forked has no result of its own.
         return
+    if import_seconds > max(_SLOW_IMPORT_SECONDS, time.monotonic() - imported_at):
+        _suggest_preload(imported, import_seconds)
     # Inline results are part of the servers' state, so the tasks of an array share 16 MiB.
     inline_max = max(256, min(16 << 10, (16 << 20) // int(os.environ["BERTH_TASK_COUNT"])))
     lines = [RESULT + files.store(result, inline_max)]
@@ -109,6 +117,19 @@ def _run(root: str, task_dir: str) -> None:
     with open(output_path, "ab") as output:
         output.write("".join(f"\n{line}" for line in [*lines, ""]).encode())
     os.unlink(f"{task_dir}/{_UNFINISHED}")
+
+
+def _suggest_preload(modules: set[str], seconds: float) -> None:
+    """Names the package with the most modules, among those that Berth has installed."""
+    packages = [name.partition(".")[0] for name in modules]
+    files = {name: str(getattr(sys.modules.get(name), "__file__", "")) for name in sorted(set(packages))}
+    if installed := [name for name, file in files.items() if file.startswith("/berth/venv/")]:
+        largest = max(installed, key=packages.count)
+        print(
+            f"berth: imports took {seconds:.1f} s, longer than the function; "
+            f'with `preload=["{largest}"]` on the job, its tasks share that work',
+            file=sys.stderr,
+        )
 
 
 def _move_call_directory(task_dir: str) -> str:
