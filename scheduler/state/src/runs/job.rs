@@ -13,7 +13,7 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{JobHandle, RunHandle, SpecHandle, TenantHandle};
 use berth_types::job_spec;
 use berth_types::job_spec::{JobSpec, Schedule, Values};
-use berth_types::model::{Job, PastSchedule, RunCause, SpecRecord, Stopping, Timer};
+use berth_types::model::{Author, Job, PastSchedule, RunCause, SpecRecord, Stopping, Timer};
 use berth_types::time::Timestamp;
 
 use self::after::check_after;
@@ -159,7 +159,7 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
     let before = existing.map(|job| current_version(cx.state, job));
     let pinned = submit.spec.is_some();
     let (job, changed) = match (existing, submit.spec.take()) {
-        (None, Some(spec)) => (add_job(cx, tenant, &spec), true),
+        (None, Some(spec)) => (add_job(cx, tenant, &spec, std::mem::take(&mut submit.note)), true),
         (Some(job), Some(spec)) => (job, update_job(cx, job, &spec, !stays_stopped(cx, job, &spec, &submit))),
         (Some(job), None) => (job, false),
         (None, None) => unreachable!("rejected above"),
@@ -167,7 +167,9 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
     if changed {
         hooks::begin_rollout(cx, job, before.as_ref().map(|(_, version)| &*version.spec));
     }
-    record_version(cx, job, before, std::mem::take(&mut submit.note));
+    if let Some((number, version)) = before {
+        record_version(cx, job, number, version, std::mem::take(&mut submit.note));
+    }
     if let Some(source) = submit.source.take() {
         record_source(cx, job, source);
     }
@@ -251,7 +253,7 @@ fn check_room_for_spec(cx: &Change<'_>, tenant: TenantHandle, spec: &JobSpec) ->
 }
 
 /// Adds a job. The stored spec omits the tenant and job name, so that jobs can share it.
-fn add_job(cx: &mut Change<'_>, tenant: TenantHandle, spec: &Arc<JobSpec>) -> JobHandle {
+fn add_job(cx: &mut Change<'_>, tenant: TenantHandle, spec: &Arc<JobSpec>, note: String) -> JobHandle {
     let handle = JobHandle(cx.state.tables.header.next.job);
     cx.state.tables.header.next.job += 1;
     let record = Job {
@@ -263,7 +265,7 @@ fn add_job(cx: &mut Change<'_>, tenant: TenantHandle, spec: &Arc<JobSpec>) -> Jo
         generation: 0,
         cursor: None,
         updated: cx.now,
-        author: None,
+        author: Some(Arc::new(Author { user: cx.actor.clone(), note })),
         source: None,
         stopping: None,
         superseded: Vec::new(),

@@ -41,21 +41,22 @@ fn earlier_versions(state: &State, job: JobHandle) -> impl Iterator<Item = (u64,
     versions.map(|((_, number), version)| (*number, version))
 }
 
-/// If a submission created a version, records its author and retains `before`, the version that it replaced.
+/// If a submission has replaced the version with this number, retains it and records the author of the new one.
 pub(super) fn record_version(
     cx: &mut Change<'_>,
     job: JobHandle,
-    before: Option<(u64, JobVersion)>,
+    number: u64,
+    version: JobVersion,
     note: String,
 ) {
-    if before.as_ref().is_some_and(|(number, _)| *number == cx.state.job(job).version) {
+    if number == cx.state.job(job).version {
         return;
     }
     let author = Arc::new(Author { user: cx.actor.clone(), note });
     tables::jobs::update(cx.state, job, |job| job.author = Some(author));
     // An instance's history is its template's, except that a restore needs the versions that nodes may report.
     let has_history = cx.state.job(job).template.is_none() || cx.state.is_frozen();
-    if let Some((number, version)) = before.filter(|_| has_history) {
+    if has_history {
         cluster::hold_upload(cx.state, BlobHolder::Version { job, version: number }, &version.spec);
         tables::job_versions::insert(cx.state, (job, number), version);
         trim_versions(cx, job);
