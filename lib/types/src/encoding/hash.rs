@@ -38,9 +38,8 @@ impl fmt::LowerHex for Checksum {
 
 /// Returns the first 128 bits of the BLAKE3 hash of a value's encoding. Fingerprints are comparable only within one type.
 pub fn fingerprint<T: Stored>(value: &T) -> u128 {
-    let mut to = Writer::for_fingerprint();
-    value.write(&mut to);
-    u128::from_le_bytes(*blake3::hash(&to.bytes).as_bytes().first_chunk().expect("the hash has 32 bytes"))
+    let hash = Writer::for_fingerprint().inspect(value, |to| blake3::hash(&to.bytes));
+    u128::from_le_bytes(*hash.as_bytes().first_chunk().expect("the hash has 32 bytes"))
 }
 
 /// Returns the hash that members compare to detect divergence, from the hashes of a state's tables and its header.

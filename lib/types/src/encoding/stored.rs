@@ -11,6 +11,8 @@
 //! are omitted, so old data remains readable after fields are added. Unknown fields are rejected, never
 //! skipped: members that decoded different parts of a command would diverge.
 
+use std::cell::Cell;
+
 /// A type with a binary encoding that is stable across releases.
 pub trait Stored: Sized {
     /// Appends the encoded value.
@@ -56,9 +58,12 @@ pub fn write<T: Stored>(value: &T, level: u32) -> Vec<u8> {
 
 /// Returns the lowest feature level that can represent the whole value.
 pub fn level_of<T: Stored>(value: &T) -> u32 {
-    let mut to = Writer::new(u32::MAX);
-    value.write(&mut to);
-    to.required_level
+    Writer::new(u32::MAX).inspect(value, Writer::required_level)
+}
+
+/// Returns the size of the whole value's encoding, in bytes.
+pub fn encoded_len<T: Stored>(value: &T) -> usize {
+    Writer::new(u32::MAX).inspect(value, |to| to.bytes.len())
 }
 
 /// Estimates the heap memory of a value in bytes, from its encoding: each list item and each non-empty string costs a
@@ -66,9 +71,7 @@ pub fn level_of<T: Stored>(value: &T) -> u32 {
 /// machine can base decisions on it.
 pub fn footprint<T: Stored>(value: &T) -> u64 {
     const ITEM_BYTES: u64 = 48;
-    let mut to = Writer::new(u32::MAX);
-    value.write(&mut to);
-    to.bytes.len() as u64 + to.items * ITEM_BYTES
+    Writer::new(u32::MAX).inspect(value, |to| to.bytes.len() as u64 + to.items * ITEM_BYTES)
 }
 
 /// Decodes a value that occupies all of `bytes`.
@@ -175,11 +178,23 @@ impl Writer {
 
     /// Creates a writer whose bitmaps all have the largest size, so that unused new fields do not change its output.
     pub(crate) fn for_fingerprint() -> Writer {
-        Writer {
-            bytes: Vec::with_capacity(1 << 10),
-            width_min: width(&[FIELDS_MAX]),
-            ..Writer::new(u32::MAX)
+        Writer { width_min: width(&[FIELDS_MAX]), ..Writer::new(u32::MAX) }
+    }
+
+    /// Encodes a value with a new writer, only to measure or hash it. Each thread reuses one buffer for this, because
+    /// applying a command does so many times.
+    pub(crate) fn inspect<T: Stored, R>(mut self, value: &T, examine: impl FnOnce(&Writer) -> R) -> R {
+        const RETAINED_BYTES_MAX: usize = 4 << 10;
+        thread_local! {
+            static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
         }
+        self.bytes = BUFFER.take();
+        value.write(&mut self);
+        let result = examine(&self);
+        self.bytes.clear();
+        self.bytes.shrink_to(RETAINED_BYTES_MAX);
+        BUFFER.set(self.bytes);
+        result
     }
 
     /// Returns the lowest feature level that can decode the output so far.

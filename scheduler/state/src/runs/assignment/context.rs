@@ -188,7 +188,7 @@ impl<'a> LaunchContext<'a> {
         self.add_env(&mut launch)?;
         launch.needs_inputs = !self.deferred.borrow().is_empty()
             || launch.files.iter().any(|file| matches!(file.source, FileSource::Output { .. }));
-        self.budget.reach_bytes(stored::write(&launch, u32::MAX).len())?;
+        self.budget.reach_bytes(stored::encoded_len(&launch))?;
         Ok(launch)
     }
 
