@@ -72,9 +72,14 @@ impl State {
     /// Returns the jobs that list `job` in their `after`.
     pub fn downstream_of(&self, job: JobHandle) -> impl Iterator<Item = JobHandle> + '_ {
         let job = self.job(job);
-        let first = (job.tenant, job.name.clone(), JobHandle(0));
-        let last = (job.tenant, job.name.clone(), JobHandle(u64::MAX));
-        self.index.downstream().range(first..=last).map(|(_, _, downstream)| *downstream)
+        let edges = self.index.downstream();
+        // Every run asks several times, so copy the name only if the tenant has any dependencies.
+        let has_edges = edges
+            .get_next(&(job.tenant, String::new(), JobHandle(0)))
+            .is_some_and(|edge| edge.0 == job.tenant);
+        let key = |downstream| (job.tenant, job.name.clone(), JobHandle(downstream));
+        let range = has_edges.then(|| edges.range(key(0)..=key(u64::MAX)));
+        range.into_iter().flatten().map(|(_, _, downstream)| *downstream)
     }
 
     /// Returns the jobs whose schedules determine a job's logical dates: the job itself if it has a schedule, and
@@ -229,6 +234,7 @@ pub(super) fn timezone_of(
         (Some(schedule), ..) => &schedule.when.timezone,
         (None, Some(zone), _) => zone,
         (None, None, Timezone::Inherited(zone)) => return zone,
+        (None, None, Timezone::OfSource) if spec.after.is_none() => return None,
         (None, None, Timezone::OfSource) => {
             let mut specs = ancestors(state, job).map(|job| state.spec(state.job(job).spec));
             let schedule = specs.find_map(|spec| {

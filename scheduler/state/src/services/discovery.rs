@@ -256,8 +256,9 @@ pub(crate) fn check_leader_lock(
     spec: &JobSpec,
 ) -> Result<(), Rejection> {
     let name = &spec.name;
-    if let Some(job) = state.job_named(tenant, name)
-        && let Some((current, new)) = leader_spec(state, job).zip(spec.leader())
+    if let Some(new) = spec.leader()
+        && let Some(job) = state.job_named(tenant, name)
+        && let Some(current) = leader_spec(state, job)
         && current.lock != new.lock
         && state.kv_entry(job, &current.lock).is_some_and(|entry| entry.session.is_some())
     {

@@ -218,6 +218,11 @@ impl<K: Ord + Clone + Canonical, V: Clone + Canonical> ColdTable<K, V> {
         Some(record)
     }
 
+    /// Returns the lowest key. Unlike an iterator, this does not allocate.
+    pub(crate) fn first_key(&self) -> Option<&K> {
+        self.map.get_min().map(|(key, _)| key)
+    }
+
     /// Iterates over all records in key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
         self.map.iter()

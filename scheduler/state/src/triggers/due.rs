@@ -170,7 +170,10 @@ fn jobs_due(state: &State, now: Timestamp) -> impl Iterator<Item = JobHandle> + 
 }
 
 fn timers_due(state: &State, now: Timestamp) -> impl Iterator<Item = Timer> + '_ {
-    state.tables().timers().iter().take_while(move |((at, _), ())| *at <= now).map(|((_, timer), ())| *timer)
+    let timers = state.tables().timers();
+    // The leader asks after every message, and usually nothing is due.
+    let all = timers.first_key().filter(|(at, _)| *at <= now).map(|_| timers.iter());
+    all.into_iter().flatten().take_while(move |((at, _), ())| *at <= now).map(|((_, timer), ())| *timer)
 }
 
 fn fire(

@@ -185,8 +185,8 @@ pub(crate) fn start_event_run(cx: &mut Change<'_>, job: JobHandle) {
 }
 
 pub(crate) fn check_not_poller(cx: &Change<'_>, spec: &JobSpec) -> Result<(), Rejection> {
-    match runs::resolve_job(cx, &spec.tenant, &spec.name).ok().and_then(|job| owner_of_poller(cx.state, job))
-    {
+    let job = cx.state.tenant_named(&spec.tenant).and_then(|tenant| cx.state.job_named(tenant, &spec.name));
+    match job.and_then(|job| owner_of_poller(cx.state, job)) {
         Some(owner) => Err(Rejection::Invalid(format!(
             "`{}` is the poller of job `{}`; modify that job instead",
             spec.name,
