@@ -174,8 +174,8 @@ impl Evaluation<'_> {
             Count::Each(values) => values.get(self.index as usize).cloned(),
             Count::LengthOf { task, key } => {
                 let source = self.state.step(self.run.step(*task));
-                self.charge(VALUE_COST * u64::from(source.succeeded))?;
                 let output = StepOutput::new(self.state, source, key);
+                self.charge(VALUE_COST * u64::from(output.position_reads()))?;
                 let value = output.position(self.index).and_then(|position| output.value_at(position));
                 Some(value.map_err(|error| Error::Evaluation(error.to_string()))?.clone())
             }

@@ -1,10 +1,13 @@
 //! Reads the outputs of a step. Sizing an array and rendering a template both go through `StepOutput`, so
 //! they agree on which values exist and which task each belongs to.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::{iter, slice};
 
 use berth_types::blob::Digest;
+use berth_types::encoding::hash;
+use berth_types::id::TaskHandle;
 use berth_types::job_spec::{Count, StepResult, json};
 use berth_types::model::{OutputPage, Outputs, Step, StepState};
 
@@ -88,6 +91,39 @@ impl<'a> Segment<'a> {
     }
 }
 
+/// The sizes of the blocks in which values are counted, in tasks, largest first (ADR 156).
+const BLOCK_SIZES: [u32; 2] = [4_096, 64];
+/// A search of a million tasks passes up to 244 large blocks, and at each end up to 64 small blocks and 64 tasks.
+const POSITION_READS_MAX: u32 = 500;
+
+/// The values that `size` tasks with consecutive handles have written for one key. `first` is a multiple of `size`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ValueBlock {
+    key: [u8; 16],
+    size: u32,
+    first: TaskHandle,
+}
+
+impl ValueBlock {
+    fn fingerprint(key: &str) -> [u8; 16] {
+        hash::fingerprint(&key.to_owned()).to_le_bytes()
+    }
+
+    /// Returns the number of values that a task adds to each of its blocks.
+    pub(super) fn counts(task: TaskHandle, outputs: &Outputs) -> BTreeMap<ValueBlock, u64> {
+        let mut counts = BTreeMap::new();
+        for name in outputs.keys() {
+            let key = ValueBlock::fingerprint(name);
+            let count = Segment::of(outputs, name).map_or(0, Segment::count) as u64;
+            for size in BLOCK_SIZES {
+                let first = TaskHandle(task.0 - task.0 % u64::from(size));
+                counts.insert(ValueBlock { key, size, first }, count);
+            }
+        }
+        counts
+    }
+}
+
 /// The values of a [`StepOutput`] that a reference stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Selection {
@@ -125,7 +161,7 @@ impl<'a> StepOutput<'a> {
         StepOutput { loaded, ..self }
     }
 
-    /// Returns the number of tasks that a search of the output visits.
+    /// Returns the number of tasks that reading the whole output visits.
     pub(crate) fn tasks(self) -> u32 {
         self.step.succeeded
     }
@@ -215,15 +251,37 @@ impl<'a> StepOutput<'a> {
         }
     }
 
+    /// Returns about how many records [`StepOutput::position`] visits at most.
+    pub(crate) fn position_reads(self) -> u32 {
+        self.step.size.min(POSITION_READS_MAX)
+    }
+
     /// Finds the value that has this index among the values of all tasks.
     pub(crate) fn position(self, index: u32) -> Result<Position, Error> {
         let index = index as usize;
-        let mut length = 0;
-        for (task, segment) in self.lists() {
-            if index < length + segment.count() {
-                return Ok(Position { task, value: index - length });
+        let key = LazyCell::new(|| ValueBlock::fingerprint(self.key));
+        let count = |first: TaskHandle, size: u32| {
+            if size == 1 {
+                let outputs = self.state.tables().outputs().get(&first);
+                return outputs.and_then(|outputs| Segment::of(outputs, self.key)).map_or(0, Segment::count);
             }
-            length += segment.count();
+            let count = self.state.index.value_counts().get(ValueBlock { key: *key, size, first });
+            usize::try_from(count).unwrap_or(usize::MAX)
+        };
+        let mut task = 0;
+        let mut length = 0;
+        while task < self.step.size {
+            // Skip the largest block that starts at this task, lies within the step and ends before the value.
+            let first = self.step.task(task);
+            let skipped = BLOCK_SIZES
+                .into_iter()
+                .chain([1])
+                .filter(|size| first.0.is_multiple_of(u64::from(*size)) && *size <= self.step.size - task)
+                .map(|size| (size, count(first, size)))
+                .find(|(_, values)| *values <= index - length);
+            let Some((size, values)) = skipped else { return Ok(Position { task, value: index - length }) };
+            task += size;
+            length += values;
         }
         Err(Error::NoValue { task: self.name().to_owned(), key: self.key.to_owned(), index, length })
     }
@@ -283,8 +341,6 @@ impl<'a> StepOutput<'a> {
 
 /// Maximum length of a value that names a task, in bytes.
 const NAME_VALUE_BYTES_MAX: usize = 200;
-/// Maximum number of tasks whose outputs are searched for the value that names a task.
-const NAME_SOURCES_MAX: u32 = 1_000;
 
 impl State {
     /// Returns the list item that a mapped task stands for, if it is suitable as a name and cheap to find.
@@ -299,8 +355,7 @@ impl State {
             }
             Count::LengthOf { task, key } => {
                 let source = self.tables().steps().get(self.run(step.run).step(*task));
-                let output =
-                    StepOutput::new(self, source.filter(|source| source.size <= NAME_SOURCES_MAX)?, key);
+                let output = StepOutput::new(self, source?, key);
                 output.value_at(output.position(index).ok()?).ok()?
             }
         };
@@ -315,5 +370,53 @@ impl State {
             .output_sources(step.position)
             .take_while(|_| step.state == StepState::Waiting)
             .filter(|source| !self.step(run.step(*source)).is_ended())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use berth_types::fixtures::{test_job, test_task};
+
+    use super::*;
+    use crate::runs::tables;
+    use crate::store::table::ACCESSES;
+    use crate::testing::Cluster;
+
+    #[test]
+    fn position_matches_a_scan_and_reads_few_outputs() {
+        let mut cluster = Cluster::new();
+        let run = cluster.run(test_job("j", vec![test_task("list", &[])]));
+        let template = cluster.state.step(cluster.step(run, 0)).clone();
+        let state = &mut cluster.state;
+        // The tasks before and after each step write the same key.
+        for (task, text) in (0..9_000).zip(["k=a\nk=b", "other=a", "k=", "k=a", "k=a"].into_iter().cycle()) {
+            tables::outputs::insert(
+                state,
+                TaskHandle(task),
+                Arc::new(Outputs::parse(text.as_bytes()).unwrap()),
+            );
+        }
+        for task in (0..9_000).step_by(7) {
+            tables::outputs::remove(state, &TaskHandle(task));
+        }
+        for (first, size) in [(5, 1), (64, 64), (3_999, 4_400), (0, 8_192)] {
+            let mut step = template.clone();
+            step.first_task = TaskHandle(first);
+            step.size = size;
+            let output = StepOutput::new(state, &step, "k");
+            let all: Vec<Position> = output
+                .lists()
+                .flat_map(|(task, segment)| (0..segment.count()).map(move |value| Position { task, value }))
+                .collect();
+            for (index, expected) in (0u32..).zip(&all).step_by(11) {
+                ACCESSES.set(0);
+                assert_eq!(output.position(index), Ok(*expected));
+                assert!(ACCESSES.get() <= 128);
+            }
+            let beyond = output.position(u32::try_from(all.len()).unwrap());
+            assert!(matches!(beyond, Err(Error::NoValue { length, .. }) if length == all.len()));
+        }
     }
 }

@@ -19,8 +19,9 @@ use super::charges::SpecUsers;
 use super::conditions::Pending;
 use super::history::RunEnd;
 use super::index::{NodeAllocation, QueueKey};
+use super::outputs::ValueBlock;
 use super::semaphores::SemaphoreIndex;
-use crate::store::{ColdTable, HandleSet, HotTable, Memory, tables};
+use crate::store::{ColdTable, Counter, HandleSet, HotTable, Memory, tables};
 
 tables! {
     owner: runs;
@@ -110,7 +111,11 @@ tables! {
             |&handle, attempt| matches!(attempt.state, AttemptState::Stopping(_)).then_some(handle);
     },
     /// Task outputs, for use by downstream tasks.
-    13: outputs: ColdTable<TaskHandle, Arc<Outputs>>,
+    13: outputs: ColdTable<TaskHandle, Arc<Outputs>> {
+        /// The number of values in each block of tasks, so that a mapped task finds its value without a scan.
+        index pub(crate) value_counts: Counter<ValueBlock> =
+            |&task, written| ValueBlock::counts(task, written);
+    },
     /// Resource usage of finished attempts, if known.
     17: usages: ColdTable<AttemptHandle, Usage>,
     20: reservations: ColdTable<StepHandle, Reservation>,

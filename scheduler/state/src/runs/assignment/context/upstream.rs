@@ -74,7 +74,7 @@ impl<'a> LaunchContext<'a> {
 
     /// Finds the value of `counted` that this task stands for.
     pub(super) fn own_position(&self, counted: StepOutput<'_>) -> Result<Position, Error> {
-        self.budget.add_work(counted.tasks() as usize)?;
+        self.budget.add_work(counted.position_reads() as usize)?;
         Ok(counted.position(self.index)?)
     }
 
