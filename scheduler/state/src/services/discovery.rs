@@ -236,7 +236,12 @@ pub(crate) fn check_names(state: &State, tenant: TenantHandle, spec: &JobSpec) -
     }
     let Some(service) = &spec.service else { return Ok(()) };
     let name = spec.name.as_str();
-    let mut others = address_blocks_of(state, tenant).map(|(other, _)| other);
+    // An instance's name is that of its service, a hyphen and digits. A colon sorts right after the digits.
+    let services = state.tables.address_blocks();
+    let shorter =
+        name.rsplit_once('-').and_then(|(base, _)| services.get_key_value(&(tenant, base.to_owned())));
+    let longer = services.range((tenant, format!("{name}-0"))..(tenant, format!("{name}-:")));
+    let mut others = shorter.into_iter().chain(longer).map(|((_, other), _)| other.as_str());
     if let Some(other) = others.find(|other| is_instance_of(name, other) || is_instance_of(other, name)) {
         return Err(Rejection::Invalid(format!(
             "cannot create service `{name}` beside service `{other}`: `{}` is also the name of an instance; \
@@ -359,10 +364,9 @@ fn extended_blocks(
     let needed = (FIRST_INSTANCE as usize + replicas as usize).div_ceil(usize::from(BLOCK_SIZE));
     let missing = needed.saturating_sub(blocks.len());
     if missing > 0 {
-        let taken: BTreeSet<u16> =
-            address_blocks_of(state, tenant).flat_map(|(_, blocks)| blocks).copied().collect();
+        let is_free = |block: &u16| !state.index.taken_blocks().contains(&(tenant, *block));
         let start = u16::try_from(hash::checksum(name).below(BLOCKS.into())).unwrap_or_default().max(1);
-        blocks.extend((start..BLOCKS).chain(1..start).filter(|block| !taken.contains(block)).take(missing));
+        blocks.extend((start..BLOCKS).chain(1..start).filter(is_free).take(missing));
     }
     if blocks.len() < needed {
         return Err(Rejection::Invalid(format!(

@@ -34,6 +34,8 @@ tables! {
     },
     /// The blocks of virtual IP addresses of each service, by its name.
     270: address_blocks: ColdTable<(TenantHandle, String), Vec<u16>> {
+        index pub(crate) taken_blocks: OrdSet<(TenantHandle, u16)> =
+            |&(tenant, _), blocks| Vec::from_iter(blocks.iter().map(|block| (tenant, *block)));
         charge service_names = |&(tenant, _), blocks| Some((tenant, names_in(blocks)));
     },
     300: key_spaces: ColdTable<JobHandle, KeySpace> {
