@@ -10,10 +10,11 @@ use crate::host::Host;
 use crate::setup::{Environment, Lifetime, Prerequisite};
 use crate::workspace;
 
-const BENCHMARKS: [&str; 17] = [
+const BENCHMARKS: [&str; 18] = [
     "all",
     "array",
     "group",
+    "growth",
     "cluster",
     "transfers",
     "failover",

@@ -6,6 +6,7 @@
 //!   time       100,000 schedules due simultaneously, and the memory of 1,000,000 idle ones
 //!   placement  the planner alone, with 1,000,000 queued tasks from 1,000 tenants on 10,000 nodes
 //!   lineage    1,000,000 edges between windows: memory, a trace and a repair dry run
+//!   growth     the growth of CPU time when tasks, outputs, jobs, tenants, services or history double
 //!   log        Raft proposals through three member processes, compared with the disk's fsync rate
 //!   launch     1,000 `/bin/true` jobs on a local cluster, compared with a plain spawn loop
 //!   array      an array of 5,000 `/bin/true` tasks, compared with that loop and other sandboxes; shim memory
@@ -42,11 +43,12 @@ use report::{Format, Report, Size};
 /// Runs a benchmark and adds its rows to the report.
 type Benchmark = fn(Size, &mut Report) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 15] = [
+const BENCHMARKS: [(&str, Benchmark); 16] = [
     ("state", in_process::state::run),
     ("time", in_process::schedules::run),
     ("placement", in_process::placement::run),
     ("lineage", in_process::lineage::run),
+    ("growth", in_process::growth::run),
     ("log", components::raft_log::run),
     ("launch", end_to_end::launch::run),
     ("array", end_to_end::array::run),
