@@ -10,7 +10,7 @@ use crate::host::Host;
 use crate::setup::{Environment, Lifetime, Prerequisite};
 use crate::workspace;
 
-const BENCHMARKS: [&str; 18] = [
+const BENCHMARKS: [&str; 19] = [
     "all",
     "array",
     "group",
@@ -27,6 +27,7 @@ const BENCHMARKS: [&str; 18] = [
     "python",
     "lineage",
     "search",
+    "soak",
     "state",
     "time",
 ];

@@ -1,5 +1,5 @@
-//! Runs the short form of every benchmark and prints a table that compares the results with the last saved
-//! ones.
+//! Runs the short form of every benchmark except `soak`, and prints a table that compares the results with the
+//! last saved ones.
 //!
 //! Each benchmark runs in its own process, because several measure process memory. Build and test durations
 //! are recorded separately by `cargo xtask`.

@@ -12,3 +12,4 @@ pub(crate) mod large_cluster;
 pub(crate) mod launch;
 pub(crate) mod nodes;
 pub(crate) mod python;
+pub(crate) mod soak;

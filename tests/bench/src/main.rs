@@ -18,7 +18,8 @@
 //!   search     indexing and searching 5 GB of logs, compared with a full scan
 //!   proxy      HTTP requests through the service proxy, compared with HAProxy
 //!   footprint  binary size, and the memory of an idle server and agent
-//!   all        the short form of every benchmark, compared with the ratios in docs/reference/benchmarks.md
+//!   soak       the memory and disk usage of a server and an agent during an hour of mixed work
+//!   all        the short form of all but `soak`, compared with the ratios in docs/reference/benchmarks.md
 //! ```
 //!
 //! `berth-bench nodes COUNT SERVER` is not a benchmark. It adds COUNT simulated nodes to a cluster from one process.
@@ -42,6 +43,9 @@ use report::{Format, Report, Size};
 
 /// Runs a benchmark and adds its rows to the report.
 type Benchmark = fn(Size, &mut Report) -> Result<()>;
+
+/// This benchmark takes too long to be part of `all`.
+const SOAK: (&str, Benchmark) = ("soak", end_to_end::soak::run);
 
 const BENCHMARKS: [(&str, Benchmark); 16] = [
     ("state", in_process::state::run),
@@ -84,7 +88,7 @@ fn main() -> Result<ExitCode> {
 }
 
 fn run(name: &str, size: Size, form: Format) -> Result<ExitCode> {
-    let known = BENCHMARKS.iter().find(|(known, _)| *known == name);
+    let known = BENCHMARKS.into_iter().chain([SOAK]).find(|(known, _)| *known == name);
     let (_, benchmark) = known.with_context(|| format!("unknown benchmark {name}"))?;
     let mut report = Report::new(form);
     benchmark(size, &mut report)?;

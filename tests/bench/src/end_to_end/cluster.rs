@@ -46,9 +46,19 @@ impl Cluster {
     /// Starts all processes with their data under `directory`, and waits until the agent is ready to run
     /// tasks.
     pub(crate) async fn start(directory: &Path, servers: usize) -> Result<Cluster> {
-        let mut cluster = Cluster::without_agent(directory, servers)?;
+        Cluster::start_with_env(directory, servers, &[]).await
+    }
+
+    /// Like [`Cluster::start`], with more environment variables for all processes.
+    pub(crate) async fn start_with_env(
+        directory: &Path,
+        servers: usize,
+        env: &[(&str, &str)],
+    ) -> Result<Cluster> {
+        let mut cluster = Cluster::start_servers(directory, servers, env)?;
         let mut command = Command::new(binary()?);
         command
+            .envs(env.iter().copied())
             .args(["agent", "--name", &agent_name(), "--server", &cluster.endpoints.join(",")])
             .args(["--metrics-listen", "127.0.0.1:0"])
             .arg("--data-dir")
@@ -61,6 +71,10 @@ impl Cluster {
 
     /// Starts only the servers, without waiting for them.
     pub(crate) fn without_agent(directory: &Path, servers: usize) -> Result<Cluster> {
+        Cluster::start_servers(directory, servers, &[])
+    }
+
+    fn start_servers(directory: &Path, servers: usize, env: &[(&str, &str)]) -> Result<Cluster> {
         let berth = binary()?;
         let ports = free_ports(2 * servers)?;
         let (clients, peers) = ports.split_at(servers);
@@ -73,6 +87,7 @@ impl Cluster {
             let name = format!("server-{}", at + 1);
             let mut command = Command::new(&berth);
             command
+                .envs(env.iter().copied())
                 .args(["server", "--id", &(at + 1).to_string(), "--member", &members.join(",")])
                 .args([
                     "--listen",
@@ -139,6 +154,11 @@ impl Cluster {
     /// divided among the processes.
     pub(crate) fn memory(&self) -> Result<Vec<u64>> {
         self.processes.iter().map(|process| memory(process.child.id(), "Pss:")).collect()
+    }
+
+    /// Like [`Cluster::memory`], without mapped files, whose share depends on the host's other processes.
+    pub(crate) fn anonymous_memory(&self) -> Result<Vec<u64>> {
+        self.processes.iter().map(|process| memory(process.child.id(), "Anonymous:")).collect()
     }
 
     /// Returns each shim's private dirty memory, in bytes. Shims are the agent's grandchildren.
