@@ -4,7 +4,8 @@
 //!   task: lo, eth0 198.18.0.7 ── berth-t…0007: 169.254.1.1, the host ── NAT ──> other hosts
 //! ```
 //! Namespaces are pooled and reused, because creating one takes longer than starting a task. They outlive the
-//! agent. Setup uses `ip` and `iptables`, so the rules are where administrators expect them.
+//! agent. Interfaces and routes are set up through netlink, and firewall rules with `iptables`, so that they are
+//! where administrators expect them.
 //!
 //! A task cannot reach the host's loopback, other tasks, the cloud's host endpoints (which expose the
 //! node's credentials), or Berth's servers and agents. The container bridge is named so that the same rules
@@ -24,20 +25,22 @@ use berth_shim::DEFAULT_PATH;
 use berth_shim::process::Pidfd;
 use berth_types::assignment::VirtualIp;
 use berth_types::encoding::hash;
-use nix::sched::{CloneFlags, setns};
+use ipnet::Ipv4Net;
 use nix::sys::signal::Signal;
 
 pub(crate) use firewall::is_cloud_endpoint;
 pub use firewall::{Firewall, cloud_endpoint_error};
+use namespaces::{delete, inside, names};
+use netlink::Link;
 pub(crate) use routing::isolate_bridge_ports;
 
 mod firewall;
+mod namespaces;
+mod netlink;
 mod routing;
 mod ruleset;
 pub mod services;
 
-/// Directory of named network namespaces.
-const NETNS_DIR: &str = "/run/netns";
 /// Path of the lock file that serializes network setup among the agents on a host.
 const LOCK: &str = "/run/berth-networks.lock";
 /// Name prefix of the host-side veth interfaces. The agent's tag and the namespace's number follow.
@@ -45,11 +48,12 @@ const VETH_PREFIX: &str = "berth-t";
 /// The bridge interface of the container network.
 pub(crate) const CONTAINER_BRIDGE: &str = "berth-docker";
 /// The host's address as seen by tasks.
-const GATEWAY: &str = "169.254.1.1";
+const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// The address range for tasks: 198.18.0.0/16. It is reserved for benchmarking network devices, so no real
 /// host uses it.
-const RANGE: (Ipv4Addr, u32) = (Ipv4Addr::new(198, 18, 0, 0), 1 << 16);
-const RANGE_TEXT: &str = "198.18.0.0/16";
+const RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 16);
+/// The destination of a default route.
+const ANYWHERE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 0);
 /// Minimum and maximum number of namespaces created per batch.
 const BATCH_SIZE: (usize, usize) = (4, 32);
 
@@ -94,7 +98,7 @@ impl Network {
     }
 
     fn path(&self) -> PathBuf {
-        Path::new(NETNS_DIR).join(&self.name)
+        namespaces::path(&self.name)
     }
 
     /// Returns `true` if a task that runs as `user` can safely use this namespace. If another user had it
@@ -270,11 +274,6 @@ fn prefix(owner: &str) -> String {
     format!("berth.{}.", owner.replace(['/', '.'], "-"))
 }
 
-fn names() -> impl Iterator<Item = String> {
-    let entries = fs::read_dir(NETNS_DIR).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().into_string().ok())
-}
-
 /// Returns the namespaces of an agent's pool, whose names consist of the prefix and a number.
 fn pooled_names(prefix: &str) -> Vec<String> {
     names().filter(|name| name.strip_prefix(prefix).is_some_and(|rest| rest.parse::<u32>().is_ok())).collect()
@@ -300,30 +299,10 @@ fn delete_later(names: Vec<String>) {
     }
 }
 
-fn delete(names: &[String]) {
-    let lines: String = names.iter().map(|name| format!("netns del {name}\n")).collect();
-    if !lines.is_empty()
-        && let Err(error) = ip(&["-force"], &lines)
-    {
-        tracing::warn!(error, "cannot delete task networks");
-    }
-}
-
 /// Returns `true` if no process holds a socket in this namespace.
 fn has_no_sockets(network: &Path) -> bool {
     let counted = inside(network, || fs::read_to_string("/proc/thread-self/net/sockstat"));
     counted.is_ok_and(|text| text.lines().next() == Some("sockets: used 0"))
-}
-
-/// Runs `work` in a network namespace. It gets a temporary thread, which stays there until it exits.
-fn inside<T: Send>(network: &Path, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    let enter = || {
-        setns(File::open(network)?, CloneFlags::CLONE_NEWNET)?;
-        work()
-    };
-    thread::scope(|scope| {
-        thread::Builder::new().spawn_scoped(scope, enter)?.join().expect("the work does not panic")
-    })
 }
 
 /// Returns the numbers that no namespace or interface on the host has. The caller must hold the [`lock`].
@@ -334,7 +313,7 @@ fn free_numbers() -> impl Iterator<Item = u32> {
         u32::from_str_radix(entry.file_name().to_str()?.strip_prefix(VETH_PREFIX)?.get(4..)?, 16).ok()
     });
     let taken: BTreeSet<u32> = names().filter_map(|name| number_of(&name)).chain(interfaces).collect();
-    (1..RANGE.1 - 1).filter(move |number| !taken.contains(number))
+    (1..RANGE.hostmask().to_bits()).filter(move |number| !taken.contains(number))
 }
 
 /// Creates `count` namespaces, each with a number that is unique on the host.
@@ -342,48 +321,46 @@ fn create_batch(prefix: &str, count: usize) -> Result<Vec<String>, String> {
     let _guard = lock()?;
     let numbers: Vec<u32> = free_numbers().take(count).collect();
     let names: Vec<String> = numbers.iter().map(|number| format!("{prefix}{number}")).collect();
-    let created = set_up(prefix, &numbers, &names);
+    let created = numbers.iter().zip(&names).try_for_each(|(number, name)| set_up(prefix, *number, name));
     if created.is_err() {
         delete(&names);
     }
     created.map(|()| names)
 }
 
-fn set_up(prefix: &str, numbers: &[u32], names: &[String]) -> Result<(), String> {
-    let mut host_script = String::new();
-    for (number, name) in numbers.iter().zip(names) {
-        host_script.push_str(&format!("netns add {name}\n{}", host_side(prefix, *number, name, "eth0")));
-    }
-    ip(&[], &host_script)?;
-    numbers.iter().zip(names).try_for_each(|(number, name)| {
-        ip(&["-n", name], &(task_side(*number, "eth0", "default") + &routing::task_rules()))
+/// Creates a namespace for `exec` tasks.
+fn set_up(prefix: &str, number: u32, name: &str) -> Result<(), String> {
+    let namespace = namespaces::create(name)?;
+    connect(prefix, number, &namespace, "eth0", ANYWHERE)
+        .and_then(|()| inside(&namespace, routing::add_task_rules))
+        .map_err(|error| format!("cannot set up the network namespace {name}: {error}"))
+}
+
+/// Connects the host to a new `device` in a namespace, which routes `destination` through it.
+fn connect(
+    prefix: &str,
+    number: u32,
+    namespace: &Path,
+    device: &str,
+    destination: Ipv4Net,
+) -> io::Result<()> {
+    let interface = format!("{}{number:04x}", interface_prefix(prefix));
+    netlink::add_veth(&interface, device, &File::open(namespace)?)?;
+    configure_veth(&interface, GATEWAY, address(number))?;
+    inside(namespace, || {
+        Link::find("lo")?.bring_up()?;
+        configure_veth(device, address(number), GATEWAY)?.add_route(destination, Some(GATEWAY))
     })
 }
 
-/// Returns the commands that connect the host to a new `device` in a namespace.
-fn host_side(prefix: &str, number: u32, namespace: &str, device: &str) -> String {
-    let interface = format!("{}{number:04x}", interface_prefix(prefix));
-    format!(
-        "link add {interface} type veth peer name {device} netns {namespace}\n\
-         link set {interface} addrgenmode none\n\
-         addr add {GATEWAY}/32 dev {interface}\n\
-         link set {interface} up\n\
-         route add {}/32 dev {interface}\n",
-        address(number)
-    )
-}
-
-/// Returns the commands that bring up `device` in its namespace, and route `destination` through it.
-fn task_side(number: u32, device: &str, destination: &str) -> String {
-    format!(
-        "link set lo up\n\
-         link set {device} addrgenmode none\n\
-         addr add {}/32 dev {device}\n\
-         link set {device} up\n\
-         route add {GATEWAY} dev {device} scope link\n\
-         route add {destination} via {GATEWAY} dev {device}\n",
-        address(number)
-    )
+/// Brings up one end of a veth pair, with its own address and a route to the other end.
+fn configure_veth(name: &str, own: Ipv4Addr, peer: Ipv4Addr) -> io::Result<Link<'_>> {
+    let link = Link::find(name)?;
+    link.disable_address_generation()?;
+    link.add_address(own)?;
+    link.bring_up()?;
+    link.add_route(peer.into(), None)?;
+    Ok(link)
 }
 
 /// Takes the host-wide network lock, held until the file is dropped.
@@ -395,21 +372,17 @@ fn lock() -> Result<File, String> {
 }
 
 fn address(number: u32) -> Ipv4Addr {
-    Ipv4Addr::from_bits(RANGE.0.to_bits() + number)
+    Ipv4Addr::from_bits(RANGE.addr().to_bits() + number)
 }
 
-fn ip(arguments: &[&str], lines: &str) -> Result<(), String> {
-    run_tool("ip", &[arguments, &["-batch", "-"]].concat(), lines).map(drop)
-}
-
-/// Timeout for `ip` and `iptables`.
+/// Timeout for [`run_tool`].
 const TOOL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a command with `input` on stdin and returns its stdout. The error is a user-facing message.
 pub(crate) fn run_tool(program: &str, arguments: &[&str], input: &str) -> Result<String, String> {
     let mut command = Command::new(program);
     command.args(arguments).env("PATH", DEFAULT_PATH).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let missing = |error| format!("cannot run `{program}`: {error}; install iproute2 and iptables");
+    let missing = |error| format!("cannot run `{program}`: {error}; install iptables");
     let mut child = command.stdin(Stdio::piped()).spawn().map_err(missing)?;
     let handle = i32::try_from(child.id()).map_err(io::Error::other).and_then(Pidfd::of_child);
     let (ended, end) = mpsc::sync_channel(1);
@@ -439,7 +412,7 @@ pub(crate) fn is_task_address(address: Ipv4Addr) -> bool {
         let masked = u32::from_str_radix(mask, 16).map(|mask| u32::from_ne_bytes(address.octets()) & mask);
         masked.is_ok() && masked == u32::from_str_radix(subnet, 16)
     };
-    address.to_bits().wrapping_sub(RANGE.0.to_bits()) < RANGE.1
+    RANGE.contains(&address)
         || VirtualIp::from_address(address).is_some()
         || fs::read_to_string("/proc/net/route").unwrap_or_default().lines().any(is_route_to_bridge)
 }
@@ -450,7 +423,9 @@ mod tests {
     use std::os::fd::AsRawFd;
     use std::time::{Duration, Instant};
 
-    use nix::sched::unshare;
+    use nix::mount::{MsFlags, mount};
+    use nix::sched::{CloneFlags, setns, unshare};
+    use serde_json::Value;
 
     use super::*;
 
@@ -460,6 +435,133 @@ mod tests {
             TcpListener::bind("127.0.0.1:0").unwrap()
         };
         thread::spawn(listen).join().unwrap()
+    }
+
+    /// Runs `work` with an empty network namespace and an empty `/run`.
+    fn on_new_host<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+        let isolated = || {
+            let none = None::<&str>;
+            unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).unwrap();
+            mount(none, "/", none, MsFlags::MS_PRIVATE | MsFlags::MS_REC, none).unwrap();
+            mount(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::empty(), none).unwrap();
+            ip("link set lo up");
+            work()
+        };
+        thread::scope(|scope| scope.spawn(isolated).join().unwrap())
+    }
+
+    fn ip(arguments: &str) -> String {
+        run_tool("ip", &Vec::from_iter(arguments.split_whitespace()), "").unwrap()
+    }
+
+    /// Returns the interfaces, routes and rules of the host and of the namespace `task`, according to `ip`.
+    fn read_configuration() -> BTreeSet<String> {
+        let mut entries = BTreeSet::new();
+        for namespace in ["", "-n task"] {
+            for query in ["link", "address", "-4 route show table all", "-4 rule"] {
+                let output = ip(&format!("-json -details {namespace} {query}"));
+                for mut entry in serde_json::from_str::<Vec<Value>>(&output).unwrap() {
+                    // MAC addresses are random, and the kernel updates the operational state asynchronously.
+                    entry["address"].take();
+                    entry["operstate"].take();
+                    if let Some(flags) = entry["flags"].as_array_mut() {
+                        flags.retain(|flag| !matches!(flag.as_str(), Some("NO-CARRIER" | "linkdown")));
+                    }
+                    assert!(entries.insert(format!("{namespace} {query}: {entry}")), "duplicate: {entry}");
+                }
+            }
+        }
+        entries
+    }
+
+    #[test]
+    fn configures_the_same_network_as_iproute2() {
+        if !berth_test_support::require_root() {
+            return;
+        }
+        let actual = on_new_host(|| {
+            let kept = Ipv4Addr::new(169, 254, 169, 254);
+            let old = BTreeSet::from([kept, Ipv4Addr::new(168, 63, 129, 16)]);
+            let new = BTreeSet::from([kept]);
+            set_up("test", 7, "task").unwrap();
+            routing::change_endpoints("task", &BTreeSet::new(), &old).unwrap();
+            routing::change_endpoints("task", &old, &new).unwrap();
+            routing::reconcile_host(&old).unwrap();
+            ip("rule del priority 191");
+            ip("rule add priority 190 iif other to 192.0.2.1 lookup main");
+            for _ in 0..2 {
+                routing::reconcile_host(&new).unwrap();
+                routing::revoke_endpoints(&new).unwrap();
+                services::route_virtual_ips().unwrap();
+            }
+            read_configuration()
+        });
+        let expected = on_new_host(|| {
+            let veth = format!("{}0007", interface_prefix("test"));
+            let commands = format!(
+                "netns add task
+                 link add {veth} type veth peer name eth0 netns task
+                 link set {veth} addrgenmode none
+                 address add 169.254.1.1/32 dev {veth}
+                 link set {veth} up
+                 route add 198.18.0.7/32 dev {veth}
+                 route add local 198.19.0.0/16 dev lo
+                 rule add priority 190 iif other to 192.0.2.1 lookup main
+                 rule add priority 190 iif berth-docker to 169.254.169.254 lookup main
+                 rule add priority 191 iif berth-docker to 198.18.0.0/16 prohibit
+                 rule add priority 191 from 198.18.0.0/16 to 198.18.0.0/16 prohibit
+                 -n task link set lo up
+                 -n task link set eth0 addrgenmode none
+                 -n task address add 198.18.0.7/32 dev eth0
+                 -n task link set eth0 up
+                 -n task route add 169.254.1.1 dev eth0 scope link
+                 -n task route add default via 169.254.1.1 dev eth0
+                 -n task rule add priority 190 to 169.254.1.1 lookup main
+                 -n task rule add priority 190 to 169.254.169.254 lookup main"
+            );
+            for command in commands.lines() {
+                ip(command);
+            }
+            for endpoint in firewall::CLOUD_ENDPOINTS {
+                let rule = format!("priority 191 to {endpoint} ipproto 6 dport 54-32767 prohibit");
+                ip(&format!("rule add iif berth-docker {rule}"));
+                ip(&format!("-n task rule add {rule}"));
+            }
+            read_configuration()
+        });
+        assert!(actual == expected, "these entries differ: {:#?}", &actual ^ &expected);
+    }
+
+    #[test]
+    fn deletes_namespaces_in_any_state() {
+        if !berth_test_support::require_root() {
+            return;
+        }
+        on_new_host(|| {
+            namespaces::create("created").unwrap();
+            namespaces::create("created").unwrap_err();
+            let attached = namespaces::attach("attached", std::process::id().cast_signed()).unwrap();
+            inside(&attached, || Ok(())).unwrap();
+            namespaces::attach("exited", i32::MAX).unwrap_err();
+            File::create(namespaces::path("interrupted")).unwrap();
+            ip("netns add other");
+            delete(&["missing", "interrupted", "created", "attached"].map(str::to_owned));
+            assert_eq!(ip("netns list").trim(), "other");
+        });
+    }
+
+    #[test]
+    fn reports_why_the_kernel_rejected_a_request() {
+        if !berth_test_support::require_root() {
+            return;
+        }
+        on_new_host(|| {
+            set_up("test", 7, "task").unwrap();
+            let add = || Link::find("eth0")?.add_route(RANGE, Some(Ipv4Addr::new(192, 0, 2, 1)));
+            let error = inside(&namespaces::path("task"), add).unwrap_err().to_string();
+            assert!(error.starts_with("cannot add a route to 198.18.0.0/16 through eth0: "), "{error}");
+            assert!(error.ends_with("invalid gateway"), "{error}");
+        });
     }
 
     #[test]
@@ -483,7 +585,7 @@ mod tests {
         }
 
         let restarted = Networks::new(&owner, Firewall::new(&owner, Vec::new(), Vec::new())).unwrap();
-        let gone = Path::new(NETNS_DIR).join(format!("{}999999", prefix(&owner)));
+        let gone = namespaces::path(&format!("{}999999", prefix(&owner)));
         restarted.recover([("old.1".to_owned(), gone)].into());
         restarted.release("old.1");
         assert!(
@@ -505,13 +607,11 @@ mod tests {
             // The second namespace stands in for the host.
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
             Firewall::new("test", Vec::new(), Vec::new()).install().unwrap();
-            ip(&[], &host_side("test", 1, &task, "eth0")).unwrap();
+            connect("test", 1, Path::new(&task), "eth0", ANYWHERE).unwrap();
             let server = UdpSocket::bind("0.0.0.0:53").unwrap();
             server.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
             let send = || {
-                let script =
-                    format!("{}addr add {}/32 dev eth0\n", task_side(1, "eth0", "default"), address(2));
-                ip(&[], &script).map_err(io::Error::other)?;
+                Link::find("eth0")?.add_address(address(2))?;
                 for source in [2, 1] {
                     UdpSocket::bind((address(source), 0))?.send_to(b"x", (GATEWAY, 53))?;
                 }

@@ -13,10 +13,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use berth_types::assignment::VirtualIp;
+use ipnet::Ipv4Net;
 
 use super::ruleset::Position::{First, Last};
 use super::ruleset::{Installed, Ruleset};
-use super::{CONTAINER_BRIDGE, RANGE_TEXT, VETH_PREFIX, interface_prefix, lock, prefix, routing};
+use super::{CONTAINER_BRIDGE, RANGE, VETH_PREFIX, interface_prefix, lock, prefix, routing};
 use crate::policy::{DEFAULT_PORTS, Grant, granted};
 
 /// Matches all host interfaces that lead to tasks.
@@ -27,16 +28,16 @@ const CHAIN: &str = "BERTH-TASKS";
 const DOCKER_CHAIN: &str = "DOCKER-USER";
 /// The alias of the container bridge once the engine has been seen to masquerade its traffic.
 const MASQUERADED: &str = "masqueraded";
-/// The networks in which clouds offer services to a host, such as its credentials, with their prefix lengths.
-pub(super) const CLOUD_ENDPOINTS: [(Ipv4Addr, u32); 4] = [
+/// The networks in which clouds offer services to a host, such as its credentials.
+pub(super) const CLOUD_ENDPOINTS: [Ipv4Net; 4] = [
     // Link-local addresses, which most metadata services use.
-    (Ipv4Addr::new(169, 254, 0, 0), 16),
+    Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 0, 0), 16),
     // Azure's WireServer.
-    (Ipv4Addr::new(168, 63, 129, 16), 32),
+    Ipv4Net::new_assert(Ipv4Addr::new(168, 63, 129, 16), 32),
     // Alibaba Cloud's metadata service.
-    (Ipv4Addr::new(100, 100, 100, 200), 32),
+    Ipv4Net::new_assert(Ipv4Addr::new(100, 100, 100, 200), 32),
     // Oracle Cloud's older metadata service.
-    (Ipv4Addr::new(192, 0, 0, 192), 32),
+    Ipv4Net::new_assert(Ipv4Addr::new(192, 0, 0, 192), 32),
 ];
 /// The metadata services of AWS and Google Cloud. They need no rules, because tasks cannot use IPv6.
 const CLOUD_ENDPOINTS_V6: [Ipv6Addr; 2] =
@@ -254,12 +255,12 @@ fn host_rules(installed: &Installed) -> Ruleset {
     let mut rules = Ruleset::new("berth".to_owned());
     let mut filter = |text: String| rules.add("filter", CHAIN, Last, &text);
     filter(format!("-m conntrack {ESTABLISHED} -j RETURN"));
-    for (address, length) in CLOUD_ENDPOINTS {
+    for endpoint in CLOUD_ENDPOINTS {
         // Some clouds serve DNS at the same addresses.
         for protocol in ["udp", "tcp"] {
-            filter(format!("-d {address}/{length} -p {protocol} --dport 53 -j RETURN"));
+            filter(format!("-d {endpoint} -p {protocol} --dport 53 -j RETURN"));
         }
-        filter(format!("-d {address}/{length} -j REJECT"));
+        filter(format!("-d {endpoint} -j REJECT"));
     }
     filter(format!("-o {FROM_TASKS} -j REJECT"));
     filter(format!("-d {} -j REJECT", VirtualIp::RANGE));
@@ -276,7 +277,7 @@ fn host_rules(installed: &Installed) -> Ruleset {
     // Allow inbound packets only on connections that the task initiated.
     prepend("filter", "FORWARD", format!("-o {VETH_PREFIX}+ -m conntrack {ESTABLISHED} -j ACCEPT"));
     prepend("filter", "FORWARD", format!("-o {VETH_PREFIX}+ -j REJECT"));
-    prepend("nat", "POSTROUTING", format!("-s {RANGE_TEXT} ! -o {FROM_TASKS} -j MASQUERADE"));
+    prepend("nat", "POSTROUTING", format!("-s {RANGE} ! -o {FROM_TASKS} -j MASQUERADE"));
     if installed.has_chain("filter", DOCKER_CHAIN) {
         prepend("filter", DOCKER_CHAIN, format!("-i {CONTAINER_BRIDGE} -j {CHAIN}"));
     }
@@ -359,9 +360,7 @@ fn block_names(firewall: &Weak<Firewall>, mut names: Vec<String>) {
 /// Returns `true` if a cloud offers services to its hosts at `address`.
 pub(crate) fn is_cloud_endpoint(address: IpAddr) -> bool {
     match address {
-        IpAddr::V4(v4) => CLOUD_ENDPOINTS
-            .iter()
-            .any(|(network, length)| (network.to_bits() ^ v4.to_bits()).leading_zeros() >= *length),
+        IpAddr::V4(v4) => CLOUD_ENDPOINTS.iter().any(|network| network.contains(&v4)),
         IpAddr::V6(v6) => CLOUD_ENDPOINTS_V6.contains(&v6),
     }
 }

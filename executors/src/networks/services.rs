@@ -15,11 +15,11 @@ use std::{fs, io};
 use berth_shim::process::Process;
 use berth_types::assignment::VirtualIp;
 use berth_types::id::AttemptHandle;
+use ipnet::Ipv4Net;
 
-use super::{
-    NETNS_DIR, address, address_of, delete, free_numbers, host_side, inside, ip, lock, names, number_of,
-    prefix, run_tool, set_up, task_side,
-};
+use super::namespaces::{self, delete, inside, names};
+use super::netlink::Link;
+use super::{address, address_of, connect, free_numbers, lock, number_of, prefix, run_tool, set_up};
 
 /// A container's interface for traffic to and from services.
 const CONTAINER_DEVICE: &str = "berth0";
@@ -29,7 +29,12 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Makes all virtual IP addresses local to the host, so that the proxy can listen on one and connect from any.
 pub fn route_virtual_ips() -> Result<(), String> {
-    ip(&[], &format!("route replace local {} dev lo\n", VirtualIp::RANGE))
+    let routed = Link::find("lo").and_then(|loopback| loopback.replace_local_route(virtual_range()));
+    routed.map_err(|error| error.to_string())
+}
+
+fn virtual_range() -> Ipv4Net {
+    VirtualIp::RANGE.parse().expect("the range is in CIDR notation")
 }
 
 /// A network namespace without a task, from which the agent tries the path that its tasks use to reach the proxy.
@@ -44,8 +49,8 @@ impl Probe {
         let _guard = lock()?;
         let number = free_numbers().next().ok_or("no free IP addresses for task networks")?;
         let name = format!("{prefix}{PROBE}{number}");
-        set_up(&prefix, &[number], std::slice::from_ref(&name))?;
-        Ok(Probe(Path::new(NETNS_DIR).join(name)))
+        set_up(&prefix, number, &name)?;
+        Ok(Probe(namespaces::path(&name)))
     }
 
     /// Connects to a virtual IP address, and waits for the proxy to answer. It resets the connection of a caller that it
@@ -82,7 +87,7 @@ pub(super) fn assign_virtual_ip(namespace: &Path, device: &str, virtual_ip: Virt
          COMMIT\n"
     );
     let assign = || {
-        ip(&[], &format!("addr add {virtual_ip}/32 dev {device}\n")).map_err(io::Error::other)?;
+        Link::find(device)?.add_address(virtual_ip)?;
         run_tool("iptables-restore", &["--noflush", "-w"], &rules).map_err(io::Error::other)?;
         fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")
     };
@@ -106,13 +111,12 @@ pub fn link_container(
     let number = free_numbers().next().ok_or("no free IP addresses for task networks")?;
     let name = format!("{prefix}{}-{number}", attempt.0);
     let link = || {
-        ip(&[], &format!("netns attach {name} {}\n", init.pid))?;
+        let namespace = namespaces::attach(&name, init.pid)?;
         if Process::from_pid(init.pid).ok() != Some(init) {
             return Err("the container has exited".to_owned());
         }
-        ip(&[], &host_side(&prefix, number, &name, CONTAINER_DEVICE))?;
-        ip(&["-n", &name], &task_side(number, CONTAINER_DEVICE, VirtualIp::RANGE))?;
-        let namespace = Path::new(NETNS_DIR).join(&name);
+        connect(&prefix, number, &namespace, CONTAINER_DEVICE, virtual_range())
+            .map_err(|error| error.to_string())?;
         virtual_ip.map_or(Ok(()), |virtual_ip| assign_virtual_ip(&namespace, CONTAINER_DEVICE, virtual_ip))
     };
     link().map(|()| address(number)).inspect_err(|_| unlink_containers(owner, |linked| linked == attempt))

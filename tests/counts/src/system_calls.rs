@@ -23,8 +23,8 @@ const OPERATIONS: [(&str, &[&str]); 3] = [
     ("disk syncs", &["fsync", "fdatasync", "syncfs"]),
 ];
 
-/// Parts of the commands with which an agent checks its firewall and routes. Their number depends only on the time.
-const PERIODIC: [&str; 2] = ["tables-save", r#""rule", "show""#];
+/// Part of the commands with which an agent checks its firewall. Their number depends only on the time.
+const PERIODIC: &str = "tables-save";
 
 struct Job {
     name: &'static str,
@@ -89,7 +89,7 @@ fn trace(tasks: &str) -> Result<BTreeMap<String, f64>> {
     for line in fs::read_to_string(log)?.lines() {
         // A call starts with a line such as `1234  fsync(7) = 0`.
         let name = line.split_whitespace().nth(1).and_then(|call| call.split_once('('));
-        if let Some((name, _)) = name.filter(|_| !PERIODIC.iter().any(|arguments| line.contains(arguments))) {
+        if let Some((name, _)) = name.filter(|_| !line.contains(PERIODIC)) {
             *made.entry(name.to_owned()).or_default() += 1.0;
         }
     }

@@ -1,0 +1,99 @@
+//! Named network namespaces. Each is a bind mount in `/run/netns`, where ip-netns(8) finds it too.
+
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::{io, thread};
+
+use nix::errno::Errno;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, setns, unshare};
+
+const DIRECTORY: &str = "/run/netns";
+const NONE: Option<&str> = None;
+
+pub(super) fn path(name: &str) -> PathBuf {
+    Path::new(DIRECTORY).join(name)
+}
+
+pub(super) fn names() -> impl Iterator<Item = String> {
+    let entries = fs::read_dir(DIRECTORY).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok())
+}
+
+/// Creates an empty namespace and returns its path.
+pub(super) fn create(name: &str) -> Result<PathBuf, String> {
+    let created = on_new_thread(|| {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        bind("/proc/thread-self/ns/net", name)
+    });
+    created.map_err(|error| format!("cannot create the network namespace {name}: {error}"))
+}
+
+/// Gives a name to the namespace of a process, and returns its path.
+pub(super) fn attach(name: &str, pid: i32) -> Result<PathBuf, String> {
+    bind(&format!("/proc/{pid}/ns/net"), name)
+        .map_err(|error| format!("cannot mount the network namespace of process {pid}: {error}"))
+}
+
+fn bind(source: &str, name: &str) -> io::Result<PathBuf> {
+    prepare_directory()?;
+    let path = path(name);
+    File::create_new(&path)?;
+    mount(Some(source), &path, NONE, MsFlags::MS_BIND, NONE).inspect_err(|_| {
+        let _ = fs::remove_file(&path);
+    })?;
+    Ok(path)
+}
+
+/// Makes the directory a shared mount point. Otherwise `ip netns add` would do so later, and hide the existing mounts
+/// under copies, after which their files could not be removed.
+fn prepare_directory() -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o755).create(DIRECTORY)?;
+    let share = || mount(NONE, DIRECTORY, NONE, MsFlags::MS_SHARED | MsFlags::MS_REC, NONE);
+    if share().is_ok() {
+        return Ok(());
+    }
+    // `ip` takes the same lock. Any user can hold it, so it is taken only when necessary.
+    let directory = File::open(DIRECTORY)?;
+    directory.lock()?;
+    match share() {
+        // The directory is not a mount point yet.
+        Err(Errno::EINVAL) => {
+            mount(Some(DIRECTORY), DIRECTORY, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)?;
+            Ok(share()?)
+        }
+        shared => Ok(shared?),
+    }
+}
+
+/// Removes these names, if they exist. The kernel frees a namespace and its interfaces once nothing refers to it.
+pub(super) fn delete(names: &[String]) {
+    for name in names {
+        let path = path(name);
+        // A crash can leave a file without a mount. If a mount remains, removing the file fails.
+        let _ = umount2(&path, MntFlags::MNT_DETACH);
+        if let Err(error) = fs::remove_file(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(%error, namespace = %name, "cannot delete a task network");
+        }
+    }
+}
+
+/// Runs `work` in a namespace. It gets a temporary thread, which stays there until it exits.
+pub(super) fn inside<T: Send>(
+    namespace: &Path,
+    work: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
+    on_new_thread(|| {
+        setns(File::open(namespace)?, CloneFlags::CLONE_NEWNET)?;
+        work()
+    })
+}
+
+fn on_new_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    thread::scope(|scope| {
+        thread::Builder::new().spawn_scoped(scope, work)?.join().expect("the work does not panic")
+    })
+}
