@@ -10,7 +10,8 @@ use berth_types::fixtures::{SimpleCalendar, test_job, test_task};
 use berth_types::id::{NodeHandle, TenantHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    Count, JobSpec, JoinPolicy, Notify, Overlap, Retry, TaskSpec, Trigger, UpstreamJobs, UpstreamResult,
+    Count, JobSpec, JoinPolicy, Missed, Notify, Overlap, Retry, TaskSpec, Trigger, UpstreamJobs,
+    UpstreamResult,
 };
 use berth_types::model::{OutcomeKind, StepState};
 use berth_types::reason::EndReason;
@@ -176,6 +177,33 @@ fn promotion_lists_and_skips_times_that_may_have_fired_elsewhere() {
         promoted.sleep(HOUR);
         promoted.fire_all();
         assert_eq!(promoted.active().len(), repeated + 1);
+    }
+}
+
+#[test]
+fn skipped_times_are_recorded_even_if_a_later_one_was_recovered() {
+    for is_stopped in [false, true] {
+        let mut original = OriginalCluster::new();
+        let mut schedule = every(HOUR, Overlap::AllowAll);
+        schedule.as_mut().unwrap().catch_up.missed = Missed::Latest;
+        original.cluster.execute(submit(JobSpec { schedule, ..single("tick") }, None));
+        original.save();
+        let times = [1, 0, 1, 0, 0].map(|node| {
+            original.cluster.sleep(HOUR);
+            original.cluster.fire_all();
+            let run = original.cluster.active()[0];
+            original.finish(run, (0, 0), node, OK);
+            original.cluster.state.run(run).logical_date
+        });
+        let mut restored = original.restore(&[0]).resumed();
+        if is_stopped {
+            restored.execute(Command::StopJob { tenant: "default".into(), job: "tick".into() });
+        }
+        restored.fire_all();
+        let outcomes = restored.state.tables().outcomes().iter();
+        let skips = outcomes.filter(|(_, outcome)| matches!(outcome.kind, OutcomeKind::Skipped(_)));
+        assert_eq!(Vec::from_iter(skips.map(|((_, at), skip)| (*at, skip.count))), [(times[2], 2)]);
+        assert_eq!(restored.state.tables().runs().len(), 3);
     }
 }
 

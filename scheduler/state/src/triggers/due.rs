@@ -8,16 +8,19 @@ pub(super) mod intervals;
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::iter::successors;
 
 use berth_types::command::{Fire, FireDecision, TRANSITIONS_MAX};
 use berth_types::id::{JobHandle, TenantHandle};
-use berth_types::job_spec::{Calendar, MISFIRE_GRACE, ScheduleOwner};
+use berth_types::job_spec::{Calendar, MISFIRE_GRACE, Recurrence, ScheduleOwner};
 use berth_types::model::{Job, PostponedWork, Superseded, Timer};
 use berth_types::reason::SkipReason;
 use berth_types::time::Timestamp;
 
 use self::decisions::Evaluator;
+use super::has_fired;
 use crate::State;
+use crate::runs::DateStatus;
 
 pub use self::intervals::intervals;
 
@@ -71,7 +74,8 @@ fn fires_of(
         for schedule in &job.superseded {
             let owner = state.schedule_owner(job.tenant, &job.name, &schedule.when);
             if left > 0 && !evaluator.is_exhausted() && evaluator.supports(&schedule.when, owner) {
-                fires.push(fire_superseded(evaluator, handle, owner, schedule, now));
+                let fire = fire_superseded(evaluator, handle, owner, schedule, now);
+                fires.push(end_skip_before_runs(state, evaluator, &schedule.when, owner, fire));
                 left -= 1;
             }
         }
@@ -191,13 +195,35 @@ fn fire(
     }
     let (decisions, next) = evaluator.decide(schedule, owner, cursor, job.updated, max);
     let has_changes = !decisions.is_empty() || next != cursor.next;
-    has_changes.then_some(Fire {
-        job: handle,
-        generation: cursor.generation,
-        expected: cursor.last,
-        decisions,
-        next,
-    })
+    let fire = Fire { job: handle, generation: cursor.generation, expected: cursor.last, decisions, next };
+    has_changes.then(|| end_skip_before_runs(state, evaluator, &schedule.when, owner, fire))
+}
+
+/// Shortens a range of skipped times so that it ends at a time without a run, and leaves the rest to the next command.
+///
+/// The range is recorded as the outcome of its last time. If a restore, a clock reset or a user has given that time a run,
+/// the earlier times would otherwise be skipped without a record. Only the first decision can be a range.
+fn end_skip_before_runs(
+    state: &State,
+    evaluator: &mut Evaluator<'_>,
+    when: &Recurrence,
+    owner: ScheduleOwner<'_>,
+    fire: Fire,
+) -> Fire {
+    let job = fire.job;
+    let has_run =
+        |at: Timestamp| has_fired(state, job, at) || state.date_status(job, at) != DateStatus::Missing;
+    let first = fire.decisions.first().copied();
+    let Some(range) = first.filter(|first| first.count > 1 && has_run(first.logical_date)) else {
+        return fire;
+    };
+    let times = successors(Some(fire.expected), |at| evaluator.next(when, owner, *at)).skip(1);
+    let Some((count, last)) = (1..range.count).zip(times).filter(|(_, at)| !has_run(*at)).last() else {
+        return fire;
+    };
+    let decision = FireDecision { skip: range.skip, count, ..evaluator.run_for(when, owner, last) };
+    let next = evaluator.next(when, owner, last).map(|at| evaluator.run_for(when, owner, at).due());
+    Fire { decisions: vec![decision], next, ..fire }
 }
 
 /// Builds a single decision that skips the remaining due times of a schedule that has been replaced. As an

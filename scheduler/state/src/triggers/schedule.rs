@@ -86,7 +86,8 @@ fn apply_fire(cx: &mut Change<'_>, fire: Fire) -> bool {
         }
         // The clock may have been set back since the leader made this decision.
         if decision.due() > cx.now || !cx.try_spend() {
-            next = Some(decision.due());
+            // A range does not name its first time, so the leader has to compute that again.
+            next = Some(if decision.count > 1 { last } else { decision.due() });
             break;
         }
         last = decision.logical_date;
@@ -106,7 +107,7 @@ fn apply_fire(cx: &mut Change<'_>, fire: Fire) -> bool {
 
 /// Adjusts a run-or-skip decision to exclude the scheduled times that had already fired before the
 /// cluster was restored from a backup or its clock was reset. Returns `None` if the decision's latest
-/// scheduled time is one of them.
+/// scheduled time is one of them. The leader proposes such a decision only if all of its times have runs.
 fn without_fired(
     cx: &Change<'_>,
     job: JobHandle,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Envelope, Origin, TokenSpec};
-use berth_types::fixtures::{test_job, test_task};
+use berth_types::fixtures::{SimpleCalendar, test_job, test_task};
 use berth_types::id::{EntryId, JobHandle, RequestId, TokenHash};
 use berth_types::job_spec::{CatchUp, JobSpec, Missed, Overlap, Retry, Schedule, TaskSpec};
 use berth_types::model::{JoinTerms, Role, TaskState};
@@ -14,6 +14,7 @@ use berth_types::time::{Millis, Timestamp};
 use crate::apply::apply;
 use crate::store::Limits;
 use crate::testing::{Cluster, every, submit};
+use crate::triggers::due;
 
 const MINUTE: Millis = Millis(60_000);
 const HOUR: Millis = Millis(3_600_000);
@@ -141,6 +142,17 @@ fn entry_in_flight_does_not_undo_a_reset() {
     reset(&mut cluster, YEAR);
     apply(&mut cluster.state, EntryId { term: 1, index: 99 }, in_flight);
     assert_eq!(cluster.state.time(), cluster.now + Millis(5));
+}
+
+#[test]
+fn skip_in_flight_during_a_reset_loses_no_scheduled_time() {
+    let mut cluster = cluster();
+    every_minute(&mut cluster, |schedule| schedule.catch_up.missed = Missed::Latest);
+    cluster.sleep(HOUR);
+    let in_flight = due::fires(&cluster.state, &mut SimpleCalendar, cluster.now, usize::MAX);
+    reset(&mut cluster, HOUR);
+    cluster.execute(Command::Fire(in_flight));
+    assert_eq!(fire_for(&mut cluster, 3).len(), 3);
 }
 
 #[test]

@@ -46,7 +46,12 @@ impl Evaluator<'_> {
         self.charge(|calendar| calendar.supports(when, owner))
     }
 
-    fn next(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>, after: Timestamp) -> Option<Timestamp> {
+    pub(super) fn next(
+        &mut self,
+        when: &Recurrence,
+        owner: ScheduleOwner<'_>,
+        after: Timestamp,
+    ) -> Option<Timestamp> {
         // Ignore a time that is not after `after`. Otherwise, the leader would process the same times
         // forever.
         self.charge(|calendar| calendar.next_after(when, owner, after)).filter(|next| *next > after)
