@@ -99,7 +99,7 @@ impl Default for Config {
 
 impl Config {
     /// Returns `true` if the time between two readings of the monotonic clock counts as a stall.
-    fn is_stall(self, from: Millis, to: Millis) -> bool {
+    pub fn is_stall(self, from: Millis, to: Millis) -> bool {
         to.0.saturating_sub(from.0) > self.lease.0 / STALL_DIVISOR
     }
 }
@@ -228,7 +228,7 @@ impl Leader {
     }
 
     /// Returns `true` if the time since the last input counts as a stall.
-    fn was_stalled(&self, now: Now) -> bool {
+    pub fn was_stalled(&self, now: Now) -> bool {
         self.config.is_stall(self.last_input, now.monotonic)
     }
 

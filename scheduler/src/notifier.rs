@@ -42,7 +42,7 @@ use crate::raft_log::Log;
 use channels::{Channel, Channels, Webhook};
 use failure_excerpt::FailureExcerpt;
 use http_client::HttpRequest;
-use in_flight::InFlight;
+pub use in_flight::InFlight;
 use message::Message;
 
 pub(crate) use channels::{check_keys, check_tenant_channel};

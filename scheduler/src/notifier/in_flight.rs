@@ -22,13 +22,13 @@ const PER_TENANT_MAX: usize = 16;
 
 /// The deliveries that have started and whose results are not yet committed.
 #[derive(Debug, Default)]
-pub(super) struct InFlight {
+pub struct InFlight {
     notifications: BTreeMap<NotificationHandle, Arc<Notification>>,
 }
 
 impl InFlight {
     /// Starts delivering the notifications that are due at `now`, up to the concurrency limits.
-    pub(super) fn start_due(
+    pub fn start_due(
         &mut self,
         state: &State,
         now: Timestamp,
@@ -72,7 +72,7 @@ impl InFlight {
 
     /// Releases a notification's delivery slot. The next state passed to `start_due` must include the
     /// delivery result.
-    pub(super) fn finish(&mut self, handle: NotificationHandle) {
+    pub fn finish(&mut self, handle: NotificationHandle) {
         self.notifications.remove(&handle);
     }
 }

@@ -21,6 +21,9 @@ pub trait Canonical {
 
 /// The name of an enum variant, for use in log fields. `canonical!` implements it for every enum.
 pub trait VariantName {
+    /// The names of all variants.
+    const VARIANT_NAMES: &'static [&'static str];
+
     fn variant_name(&self) -> &'static str;
 }
 
@@ -69,6 +72,8 @@ macro_rules! digest {
         }
 
         impl $crate::encoding::canonical::VariantName for $name {
+            const VARIANT_NAMES: &'static [&'static str] = &[$(stringify!($variant)),+];
+
             fn variant_name(&self) -> &'static str {
                 match self {
                     $($name::$variant { .. } => stringify!($variant),)+
