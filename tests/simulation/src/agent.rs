@@ -68,6 +68,8 @@ pub(crate) struct Process {
     pending: VecDeque<executor::Event>,
     delivery_scheduled: bool,
     wake_at: u64,
+    /// The cluster epoch of the server that last welcomed this process.
+    pub(crate) cluster_epoch: Option<u64>,
     /// If true, the process will crash partway through executing its next batch of supervisor outputs or
     /// effects.
     pub(crate) doomed: bool,
@@ -127,7 +129,7 @@ impl Agent {
         }
     }
 
-    fn now(&self, at: u64) -> Now {
+    pub(crate) fn now(&self, at: u64) -> Now {
         Now { boot: BootTime(1_000 + at - self.booted), wall: Timestamp(EPOCH + at + self.skew) }
     }
 
@@ -200,6 +202,7 @@ impl Agent {
             pending: VecDeque::new(),
             delivery_scheduled: false,
             wake_at: u64::MAX,
+            cluster_epoch: None,
             doomed: false,
         };
         Ok((process, running))
@@ -342,6 +345,9 @@ impl Simulation {
         let Some(process) = agent.up.as_ref().filter(|up| up.supervisor.all_reported()) else { return };
         let ended = process.supervisor.attempts().iter().filter(|(_, attempt)| attempt.end.is_some());
         let mut history = self.history.lock();
+        // A restore loses acknowledged results until the agent resends them. If it does not, their runs never finish.
+        let restore = history.latest().restore();
+        let ended = ended.filter(|(handle, _)| restore.is_none_or(|restore| *handle >= restore.lost_until));
         let attempts = history.latest().tables().attempts();
         let mut unknown =
             ended.filter(|(handle, _)| attempts.get(*handle).is_some_and(|known| known.is_live()));
@@ -362,7 +368,7 @@ impl Simulation {
                 self.send_to_server(number, session, Simulation::on_wire(&message))
             }
             Output::Close { session } => self.send_to_server(number, session, Up::End),
-            Output::Welcomed { .. } => {}
+            Output::Welcomed { fence, .. } => process.cluster_epoch = Some(fence.cluster_epoch),
             Output::StartChecks(_) | Output::StopChecks(_) => {}
             Output::Contact(at) => self.agents[number].contact = Some(at),
             Output::Effect(effect) => process.effects.push(effect),

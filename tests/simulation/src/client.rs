@@ -1,6 +1,7 @@
 //! Simulated users. Their client uses the SDK's retry logic. When it gives up, the user resubmits with the
 //! same idempotency key.
 
+pub(crate) mod pipelines;
 pub(crate) mod services;
 mod workload;
 
@@ -33,6 +34,9 @@ use crate::simulation::{EPOCH, Simulation};
 const REQUEST_TIMEOUT_MS: u64 = 1_500;
 /// The client gives up after this long, and the user resubmits.
 const DEADLINE_MS: u64 = 15_000;
+
+/// Stands for the reply to a request that a restore may have undone. The client retries if a server sends it.
+const ABANDONED: Reply = Reply::Rejected(Rejection::StaleClusterEpoch);
 
 /// A server's response.
 #[derive(Debug)]
@@ -125,6 +129,29 @@ impl Client {
             let (index, reply) = pending.response.as_ref()?;
             Some((pending.key, &pending.command, *index, reply))
         })
+    }
+
+    /// Returns the number of requests so far, which is also the number of the next one.
+    pub(crate) fn request_count(&self) -> usize {
+        self.pending.len()
+    }
+
+    pub(crate) fn reply(&self, request: usize) -> Option<&Reply> {
+        self.pending[request].response.as_ref().map(|(_, reply)| reply)
+    }
+
+    /// Gives up on all requests that are not known to be in a backup that ends at this log index.
+    pub(crate) fn abandon_requests_after(&mut self, index: u64) {
+        for pending in &mut self.pending {
+            if pending.response.as_ref().is_none_or(|(applied, _)| *applied > index) {
+                pending.response = Some((index, ABANDONED));
+            }
+        }
+        self.open = 0;
+    }
+
+    pub(crate) fn is_abandoned(&self, request: usize) -> bool {
+        self.reply(request) == Some(&ABANDONED)
     }
 
     fn add(&mut self, command: Command, now: u64) -> usize {
@@ -278,6 +305,9 @@ fn guarantees() -> Command {
 impl Simulation {
     /// Sends the initial requests, which create the tenants, their semaphores and their child jobs.
     pub(crate) fn start_client(&mut self) {
+        if self.options.has_pipelines() {
+            return self.events.schedule(0, Event::NextRequest);
+        }
         for (at, tenant) in (0u64..).zip(&TENANTS[1..]) {
             self.submit_request(limit(tenant, 6_000), 200 * (at + 1));
         }
@@ -303,6 +333,10 @@ impl Simulation {
     pub(crate) fn on_next_request(&mut self) {
         if self.quiet {
             return;
+        }
+        if self.options.has_pipelines() {
+            self.operate_pipelines();
+            return self.events.schedule(self.now + pipelines::TURN_MS, Event::NextRequest);
         }
         let (command, wait) = self.client.next_command(self.now);
         self.submit_request(command, wait);

@@ -53,6 +53,14 @@ counts! {
     batching_transfers,
     /// Process pauses.
     pauses,
+    /// ReadIndex rounds with which a leader checked its quorum after a stall.
+    quorum_checks,
+    /// Servers that stopped because their disk was full or an fsync failed.
+    disk_failures,
+    /// Members that joined with empty disks, after a removal or a restore.
+    replaced_members,
+    /// Attempts that were placed after a backup, and that the restored cluster has adopted.
+    adopted_attempts,
     agent_crashes,
     /// Agent crashes in which the host lost power.
     agent_reboots,

@@ -8,6 +8,7 @@ use crate::runtime::random::Random;
 use crate::simulation::Simulation;
 use berth_agent::supervisor;
 use berth_raft::driver::Input;
+use berth_raft::sim::disk::Faults as DiskFaults;
 use berth_types::model::HealthStatus;
 
 /// A kind of fault. Each kind recurs at random intervals.
@@ -27,6 +28,10 @@ pub(crate) enum Fault {
     FactsChange,
     /// The health check of a service task has a new result.
     HealthChange,
+    /// A server's disk fills up or fails an fsync.
+    DiskFailure,
+    /// A member is removed, and its host joins again with empty disks.
+    MemberRemoval,
 }
 
 pub(crate) const FAULTS: [Fault; 9] = [
@@ -40,6 +45,13 @@ pub(crate) const FAULTS: [Fault; 9] = [
     Fault::WrongClock,
     Fault::SlowDisks,
 ];
+
+/// See [`Options::has_severe_faults`].
+pub(crate) const SEVERE_FAULTS: [Fault; 2] = [Fault::DiskFailure, Fault::MemberRemoval];
+/// The mean interval between two severe faults of one kind, in milliseconds.
+const SEVERE_FAULT_EVERY: u64 = 20_000;
+/// A server's pause of this length is shorter than a lease, and therefore safe without the leader's quorum check.
+const SHORT_PAUSE_MS: u64 = 4_000;
 
 /// The mean interval between changes to the health of service tasks, in milliseconds.
 const HEALTH_CHANGE_EVERY: u64 = 1_500;
@@ -153,7 +165,7 @@ impl Faults {
         };
         let wiped = self.random.chance(options.agent_wiped_per_mille) && !quiet;
         let seed = self.random.next();
-        let power_loss = (wiped || self.random.chance(250)).then_some(seed);
+        let power_loss = (wiped || self.random.chance(options.agent_reboot_per_mille)).then_some(seed);
         let facts_change = self.random.chance(options.facts_change_per_mille);
         AgentCrash { downtime, power_loss, wiped, facts_change }
     }
@@ -170,6 +182,7 @@ impl Faults {
             Fault::FactsChange => options.facts_change_every,
             Fault::WrongClock => options.wrong_clock_every,
             Fault::HealthChange => HEALTH_CHANGE_EVERY,
+            Fault::DiskFailure | Fault::MemberRemoval => SEVERE_FAULT_EVERY,
         }
     }
 
@@ -254,6 +267,11 @@ impl Simulation {
                 self.change_node_facts(agent);
             }
             Fault::HealthChange => self.change_random_health(),
+            Fault::DiskFailure => self.fail_random_disk(),
+            Fault::MemberRemoval => {
+                let server = self.faults.pick_server();
+                self.remove_member(server);
+            }
             Fault::WrongClock => {
                 let server = self.faults.pick_server();
                 let by = self.faults.random.pick(&CLOCK_OFFSETS);
@@ -280,6 +298,27 @@ impl Simulation {
         }
     }
 
+    /// Makes a disk fail until its server restarts.
+    fn fail_random_disk(&mut self) {
+        let id = self.faults.pick_server();
+        let random = &mut self.faults.disk;
+        // The files are sparse, so a full disk also rejects writes that do not extend them.
+        let capacity = random.chance(500).then(|| random.below(64 << 10));
+        let faults = DiskFaults { capacity, fail_next_sync: capacity.is_none(), ..DiskFaults::default() };
+        let is_log = random.chance(700);
+        self.history.lock().log_event(|| format!("a disk of server {id} fails: {faults:?}"));
+        let server = self.server(id);
+        server.has_failing_disk = true;
+        let disk = if is_log { &server.log } else { &server.snapshots };
+        disk.set_faults(faults);
+    }
+
+    /// Stops a server whose disk has returned an error. Its unsynced writes may or may not survive.
+    pub(crate) fn on_disk_failure(&mut self, id: u64) {
+        self.counts.disk_failures += 1;
+        if self.faults.disk.chance(500) { self.kill_server(id) } else { self.power_off_server(id) }
+    }
+
     pub(crate) fn on_crash_server(&mut self, id: u64, generation: u64) {
         let server = self.server(id);
         if server.generation == generation && server.doomed && server.up.is_some() {
@@ -297,9 +336,13 @@ impl Simulation {
             self.agents[agent].unsupervised.push((self.now, until));
         } else {
             let server = self.faults.pick_server();
-            // Stay below a lease. Longer pauses are safe only with the quorum check in the server's leader
-            // runner, which is not simulated.
-            self.server(server).paused_until = self.now + duration.min(4_000);
+            let duration = if self.options.has_severe_faults() {
+                // Healing does not bring back the events that a pause has postponed.
+                (duration * 3 / 2).min(self.chaos_until.saturating_sub(self.now) + SHORT_PAUSE_MS)
+            } else {
+                duration.min(SHORT_PAUSE_MS)
+            };
+            self.server(server).paused_until = self.now + duration;
         }
     }
 

@@ -22,11 +22,13 @@ pub mod counts;
 mod faults;
 mod locks;
 pub mod options;
+mod restore;
 mod runtime;
 mod server;
 pub mod simulation;
 mod sites;
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub use counts::Counts;
@@ -38,6 +40,8 @@ pub use simulation::Simulation;
 pub struct Report {
     /// Coverage counters.
     pub counts: Counts,
+    /// The names of the commands that the state machine has accepted.
+    pub commands: BTreeSet<&'static str>,
     /// A hash of all events, for verifying determinism.
     pub trace: u64,
     /// The simulated duration in milliseconds.

@@ -7,6 +7,9 @@ use berth_raft::config::Settings;
 use crate::runtime::random::Random;
 use crate::server::SERVERS;
 
+/// An interval that is far longer than any simulation.
+const NEVER: u64 = 1 << 50;
+
 /// The parameters of one simulation. Times are in simulated milliseconds, and each `_every` field is the mean
 /// interval between two events.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +56,8 @@ pub struct Options {
     pub facts_change_per_mille: u64,
     /// Share of crashed agents that stay down for longer than the lease.
     pub agent_lost_per_mille: u64,
+    /// Share of crashed agents whose host loses power.
+    pub agent_reboot_per_mille: u64,
     /// Share of crashed agents that lose their data directory.
     pub agent_wiped_per_mille: u64,
     /// Share of agent connections with extra latency toward the server.
@@ -105,6 +110,7 @@ impl Options {
             wrong_clock_every: random.between(10_000, 60_000),
             facts_change_per_mille: 300,
             agent_lost_per_mille: 150,
+            agent_reboot_per_mille: 250,
             agent_wiped_per_mille: 100,
             slow_session_per_mille: 200,
             late_reports_per_mille: 0,
@@ -130,10 +136,29 @@ impl Options {
         if self.standby_site { 2 * SERVERS } else { SERVERS }
     }
 
+    /// Returns true if disks fill up and fail, members are replaced, and servers pause for longer than a lease.
+    pub(crate) fn has_severe_faults(&self) -> bool {
+        self.scenario == Scenario::Any || self.has_pipelines()
+    }
+
+    /// Returns true if the users operate fixed pipelines instead of submitting random jobs.
+    pub(crate) fn has_pipelines(&self) -> bool {
+        matches!(self.scenario, Scenario::Pipelines | Scenario::Restore)
+    }
+
     /// Adjusts the options for a scenario.
     pub fn with(self, scenario: Scenario) -> Options {
         match scenario {
-            Scenario::Any => self,
+            Scenario::Any | Scenario::Transient => Options { scenario, ..self },
+            // A clock reset vouches for the clocks, and a restored server has no peers that could correct its own.
+            Scenario::Pipelines => Options { wrong_clock_every: NEVER, scenario, ..self },
+            // Work may be repeated if both the servers and its node have lost their records of it.
+            Scenario::Restore => Options {
+                agent_reboot_per_mille: 0,
+                agent_wiped_per_mille: 0,
+                scenario,
+                ..self.with(Scenario::Pipelines)
+            },
             Scenario::AgentChurn => Options {
                 // Slow writes give messages from a killed agent process time to arrive late.
                 write_max: 60,
@@ -176,6 +201,13 @@ impl Options {
 pub enum Scenario {
     /// All faults, at rates derived from the seed.
     Any,
+    /// Like `Any`, but without failing disks, the replacement of members, and long pauses of servers.
+    Transient,
+    /// Users backfill, repair, trigger, approve and pause fixed jobs, and an operator resets the clock.
+    Pipelines,
+    /// All servers are lost while the pipelines run. The agents continue with a restored server or, if the seed is even,
+    /// a promoted one.
+    Restore,
     /// Agents are killed frequently and restart immediately, while messages from the previous process are
     /// still in flight.
     AgentChurn,
@@ -196,8 +228,11 @@ pub enum Scenario {
 
 impl Scenario {
     /// The scenarios in which all invariants must hold.
-    pub const WITHOUT_BUGS: [Scenario; 7] = [
+    pub const WITHOUT_BUGS: [Scenario; 10] = [
         Scenario::Any,
+        Scenario::Transient,
+        Scenario::Pipelines,
+        Scenario::Restore,
         Scenario::AgentChurn,
         Scenario::ScheduleChurn,
         Scenario::Standby,
@@ -218,6 +253,9 @@ impl Scenario {
     pub fn name(self) -> &'static str {
         match self {
             Scenario::Any => "any",
+            Scenario::Transient => "transient",
+            Scenario::Pipelines => "pipelines",
+            Scenario::Restore => "restore",
             Scenario::AgentChurn => "agent-churn",
             Scenario::ScheduleChurn => "schedule-churn",
             Scenario::Standby => "standby",

@@ -2,6 +2,9 @@
 
 mod clocks;
 pub(crate) mod leader;
+mod members;
+pub(crate) mod notifier;
+mod quorum;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,7 +21,9 @@ use berth_raft::sim::member::Member;
 use berth_raft::storage::recovery::StartMode;
 use berth_scheduler::clock::{self, BootTime, Calibration, Clock};
 use berth_scheduler::leader::{ConnectionId, Leader, NotApplied, ProposalId};
+use berth_scheduler::notifier::InFlight;
 use berth_scheduler::raft_log::views::{Publisher, Views};
+use berth_state::State;
 use berth_types::command::reply::Applied;
 use berth_types::id;
 use berth_types::time::Timestamp;
@@ -30,6 +35,7 @@ use crate::options::Options;
 use crate::runtime::events::{Event, Generation};
 use crate::runtime::network::Endpoint;
 use crate::server::leader::{AgentEvent, LateReport};
+use crate::server::quorum::Quorum;
 use crate::simulation::Simulation;
 
 /// The number of servers at each site.
@@ -44,6 +50,12 @@ const LEADER_TICK_MS: u64 = 100;
 #[derive(Debug)]
 pub(crate) struct Server {
     pub(crate) id: u64,
+    /// The Raft ID of the latest member on this host. It equals `id` until that member is replaced.
+    pub(crate) member_id: u64,
+    /// How the next process starts, or `None` while the host waits to join the cluster again.
+    pub(crate) start_mode: Option<StartMode>,
+    /// A disk is full or fails its next fsync.
+    pub(crate) has_failing_disk: bool,
     pub(crate) generation: Generation,
     pub(crate) log: SimDisk,
     pub(crate) snapshots: SimDisk,
@@ -56,7 +68,6 @@ pub(crate) struct Server {
     pub(crate) paused_until: u64,
     /// The currently injected wall clock offset, in addition to the skew.
     pub(crate) clock_offset: i64,
-    bootstrapped: bool,
     skew: u64,
 }
 
@@ -71,6 +82,8 @@ pub(crate) struct Running {
     pub(crate) clock: Clock,
     pub(crate) frame: Calibration,
     pub(crate) leader: Option<Leader>,
+    quorum: Quorum,
+    deliveries: InFlight,
     /// The last log entry in the latest state view that the leader has received.
     pub(crate) seen: EntryId,
     pub(crate) agent_events: VecDeque<AgentEvent>,
@@ -107,12 +120,23 @@ pub(crate) enum Waiter {
     Leader(u64, ProposalId),
     Client { request: usize, attempt: u32 },
     Instance(Call),
+    Notifier(id::NotificationHandle),
 }
 
 impl Server {
     pub(crate) fn new(id: u64, options: &Options, skew: u64) -> Server {
+        let identity = identity(id);
+        let start_mode = if id > SERVERS {
+            StartMode::Join { identity }
+        } else {
+            let membership = Membership::initial((1..=SERVERS).map(|id| (id, peer_address(id))));
+            StartMode::Bootstrap { identity, membership }
+        };
         Server {
             id,
+            member_id: id,
+            start_mode: Some(start_mode),
+            has_failing_disk: false,
             generation: 0,
             log: SimDisk::new(options.seed ^ (id << 32)),
             snapshots: SimDisk::new(options.seed ^ (id << 40)),
@@ -121,7 +145,6 @@ impl Server {
             stalled_until: 0,
             paused_until: 0,
             clock_offset: 0,
-            bootstrapped: false,
             skew,
         }
     }
@@ -140,29 +163,28 @@ impl Server {
         now - self.up.as_ref().map_or(0, |up| up.started)
     }
 
-    fn open(&mut self, options: &Options, history: &SharedHistory, now: u64) -> Result<Running, String> {
-        let membership = Membership::initial((1..=SERVERS).map(|id| (id, format!("member-{id}:1"))));
-        let identity = Identity { cluster: ClusterId(CLUSTER.0), member: self.id, incarnation: self.id };
-        let birth = if self.bootstrapped {
-            StartMode::Existing
-        } else if self.id > SERVERS {
-            StartMode::Join { identity }
-        } else {
-            StartMode::Bootstrap { identity, membership }
-        };
+    fn open(
+        &mut self,
+        mode: &StartMode,
+        options: &Options,
+        history: &SharedHistory,
+        now: u64,
+    ) -> Result<Running, String> {
+        let is_restored = matches!(mode, StartMode::Restore { .. });
+        let state = if is_restored { history.lock().latest().clone() } else { State::new() };
         let settings = settings(options);
-        let initial = CheckedMachine::new(history.clone());
+        let initial = CheckedMachine::new(history.clone(), state);
         let seed = options.seed ^ self.generation;
         let member =
-            Member::open(self.log.backend(), self.snapshots.backend(), &birth, initial, &settings, seed)
+            Member::open(self.log.backend(), self.snapshots.backend(), mode, initial, &settings, seed)
                 .map_err(|error| format!("server {} cannot recover from its disk: {error:?}", self.id))?;
-        self.bootstrapped = true;
+        self.start_mode = Some(StartMode::Existing);
         let (publisher, views) = Publisher::new();
         let mut watcher = Watcher { publisher, history: history.clone(), restored: 0 };
         watcher.on_restored(member.machine(), member.applied());
         watcher.restored = 0;
         let clocks = self.clocks(now);
-        let mut clock = Clock::new(clocks, false);
+        let mut clock = Clock::new(clocks, member.status().membership.members().count() == 1);
         let frame = clock.calibrate(clocks, clock::StateTime::of(&views.latest().state));
         Ok(Running {
             member,
@@ -171,6 +193,8 @@ impl Server {
             clock,
             frame,
             leader: None,
+            quorum: Quorum::Unconfirmed,
+            deliveries: InFlight::default(),
             seen: EntryId::default(),
             agent_events: VecDeque::new(),
             outcomes: VecDeque::new(),
@@ -188,6 +212,15 @@ impl Server {
             fetching: false,
         })
     }
+}
+
+pub(crate) fn identity(member: u64) -> Identity {
+    Identity { cluster: ClusterId(CLUSTER.0), member, incarnation: member }
+}
+
+/// The address at which its peers reach a server.
+pub(crate) fn peer_address(server: u64) -> String {
+    format!("member-{server}:1")
 }
 
 /// Returns the production settings, except that snapshots are frequent enough to occur within a minute.
@@ -221,15 +254,17 @@ impl Simulation {
         let options = self.options.clone();
         let history = self.history.clone();
         let server = self.server(id);
+        let Some(mode) = server.start_mode.clone() else { return };
         server.generation += 1;
+        server.has_failing_disk = false;
         // Clear any power failure that was armed before the previous process was killed.
         server.log.set_faults(DiskFaults { ignores_fsync: options.disks_lie, ..DiskFaults::default() });
         server.snapshots.set_faults(DiskFaults::default());
-        if server.bootstrapped && self.faults.interrupts_recovery() {
+        if mode == StartMode::Existing && self.faults.interrupts_recovery() {
             self.arm_power_failure(id);
         }
         let server = self.server(id);
-        match server.open(&options, &history, now) {
+        match server.open(&mode, &options, &history, now) {
             Ok(running) => server.up = Some(running),
             Err(_) if server.doomed => return self.power_off_server(id),
             Err(message) => return self.fail(message),
@@ -316,6 +351,7 @@ impl Simulation {
         if self.running(id, generation).is_some() {
             self.events.schedule(self.now + LEADER_TICK_MS, Event::LeaderTick { server: id, generation });
             self.leader_tick(id);
+            self.deliver_notifications(id);
             self.drive(id);
         }
     }
@@ -360,6 +396,12 @@ impl Simulation {
         let Some(running) = self.running(id, generation) else { return };
         running.fetching = false;
         let Some((from, entry, number)) = running.member.next_chunk() else { return };
+        let member_id = self.server(id).member_id;
+        let Some(from) = self.host_of(from) else {
+            let Some(running) = self.running(id, generation) else { return };
+            let abandoned = running.member.receive_chunk(entry, number, None);
+            return self.finish_io(id, abandoned.err());
+        };
         let here = Endpoint::Server(id);
         let there = Endpoint::Server(from);
         let cut = self.network.is_partitioned(here, there)
@@ -367,7 +409,7 @@ impl Simulation {
             || self.network.drops_message();
         let paused = self.server(from).paused_until > self.now;
         let source = self.server(from).up.as_mut().filter(|_| !cut && !paused);
-        let chunk = source.and_then(|source| source.member.serve_chunk(id, entry.index, number));
+        let chunk = source.and_then(|source| source.member.serve_chunk(member_id, entry.index, number));
         self.drive(from);
         let Some(running) = self.running(id, generation) else { return };
         let taken = running.member.receive_chunk(entry, number, chunk.as_ref());
@@ -378,6 +420,7 @@ impl Simulation {
         match error {
             None => self.drive(id),
             Some(_) if self.server(id).doomed => self.power_off_server(id),
+            Some(_) if self.server(id).has_failing_disk => self.on_disk_failure(id),
             Some(error) => self.fail(format!("server {id} cannot use its disk: {error}")),
         }
     }
@@ -391,8 +434,12 @@ impl Simulation {
         let status = running.member.status().clone();
         let messages = running.member.take_messages();
         let responses = running.member.take_responses();
+        let member_id = self.server(id).member_id;
+        if status.removed {
+            return self.wipe_server(id);
+        }
         if status.role == Role::Leader {
-            self.history.lock().record_leader(status.term, id);
+            self.history.lock().record_leader(status.term, member_id);
         }
         for message in messages {
             self.send(id, message);
@@ -429,14 +476,14 @@ impl Simulation {
     }
 
     fn send(&mut self, from: u64, message: Message) {
-        let to = message.to;
+        let Some(to) = self.host_of(message.to) else { return };
         if self.network.is_partitioned(Endpoint::Server(from), Endpoint::Server(to))
             || self.network.drops_message()
         {
             if self.network.detects_loss()
                 && let Some(running) = self.server(from).up.as_mut()
             {
-                running.member.step(Input::Unreachable { peer: to });
+                running.member.step(Input::Unreachable { peer: message.to });
             }
             return;
         }
@@ -447,6 +494,7 @@ impl Simulation {
 
     fn handle_response(&mut self, id: u64, handle_response: Response<Arc<Applied>>) {
         if let Response::Read { request, result } = handle_response {
+            self.on_quorum_read(id, request, result.is_ok());
             return self.on_lock_read_index(request, result.ok());
         }
         let Response::Proposal { request, result } = handle_response else { return };
@@ -461,6 +509,7 @@ impl Simulation {
             Some(Waiter::Instance(call)) => {
                 self.on_lock_written(call, result.as_ref().ok().map(|(_, applied)| &applied.reply))
             }
+            Some(Waiter::Notifier(notification)) => running.deliveries.finish(notification),
             Some(Waiter::Client { request, attempt }) => self.respond_to_client(id, request, attempt, result),
             None => {}
         }
@@ -491,7 +540,9 @@ impl Simulation {
         let apply_now = claim(&mut running.applying, wants_apply);
         let build_now = claim(&mut running.building, wants_build);
         let fetch_now = claim(&mut running.fetching, wants_chunk);
-        let has_new_view = running.leader.is_some() && running.views.latest().applied > running.seen;
+        let has_new_view = running.leader.is_some()
+            && running.quorum == Quorum::Confirmed
+            && running.views.latest().applied > running.seen;
         if write_now {
             self.events.schedule(disk_free + write, Event::Written { server: id, generation });
         }

@@ -10,14 +10,17 @@ use crate::agent::{AGENTS, Agent};
 use crate::checks::history::History;
 use crate::checks::machine::SharedHistory;
 use crate::client::Client;
+use crate::client::pipelines::Pipelines;
 use crate::client::services::Phase;
 use crate::counts::Counts;
-use crate::faults::{FAULTS, Fault, Faults};
+use crate::faults::{FAULTS, Fault, Faults, SEVERE_FAULTS};
 use crate::locks::{LockEvent, Locks};
 use crate::options::Options;
+use crate::restore::Recovery;
 use crate::runtime::events::{Event, EventQueue, Trace};
 use crate::runtime::network::Network;
 use crate::server::Server;
+use crate::server::notifier::Receiver;
 use crate::sites::Sites;
 
 /// The wall clock time at which a simulation starts, in milliseconds since the Unix epoch: 30 seconds before
@@ -25,6 +28,8 @@ use crate::sites::Sites;
 pub(crate) const EPOCH: u64 = 1_792_889_970_000;
 /// The interval between checks for completion.
 const CHECK_INTERVAL_MS: u64 = 500;
+/// The interval between the operator's turns.
+const OPERATOR_INTERVAL_MS: u64 = 250;
 /// How long schedules keep firing after the faults are healed.
 const SCHEDULES_STOP_AFTER_MS: u64 = 6_000;
 /// Maximum time to elect a leader after the faults are healed. This allows for one election timeout at its
@@ -48,6 +53,11 @@ pub struct Simulation {
     pub(crate) client: Client,
     pub(crate) locks: Locks,
     pub(crate) sites: Sites,
+    pub(crate) pipelines: Pipelines,
+    pub(crate) recovery: Recovery,
+    pub(crate) receiver: Receiver,
+    /// The end of the chaos phase.
+    pub(crate) chaos_until: u64,
     pub(crate) history: SharedHistory,
     pub(crate) trace: Trace,
     pub(crate) counts: Counts,
@@ -80,7 +90,11 @@ impl Simulation {
             client: Client::new(&options),
             locks: Locks::new(options.seed),
             sites: Sites::new(&options),
-            history: SharedHistory::new(History::new(options.verbose)),
+            pipelines: Pipelines::new(&options),
+            recovery: Recovery::new(&options),
+            receiver: Receiver::new(options.seed),
+            chaos_until: options.seconds * 1_000,
+            history: SharedHistory::new(History::new(&options)),
             trace: Trace::new(),
             counts: Counts::default(),
             clock_corrected_at: None,
@@ -113,9 +127,15 @@ impl Simulation {
         if self.options.standby_site {
             self.events.schedule(0, Event::Sites);
         }
-        self.events.schedule(self.options.seconds * 1_000, Event::Quiet);
+        self.events.schedule(self.chaos_until, Event::Quiet);
         for fault in FAULTS.into_iter().chain(self.options.services.then_some(Fault::HealthChange)) {
             self.schedule_fault(fault);
+        }
+        if self.options.has_severe_faults() {
+            self.events.schedule(0, Event::Operator);
+            for fault in SEVERE_FAULTS {
+                self.schedule_fault(fault);
+            }
         }
         while let Some((at, event)) = self.events.next() {
             self.now = at;
@@ -123,16 +143,23 @@ impl Simulation {
             self.handle(event);
             let violation = self.history.lock().take_violation();
             if let Some(message) = violation.or_else(|| self.failure.take()) {
-                return Err((at, message));
+                return Err((at, self.with_context(&message)));
             }
             if self.quiet && self.is_finished() {
                 break;
             }
         }
-        self.check_final_state().map_err(|message| (self.now, message))?;
+        self.check_final_state().map_err(|message| (self.now, self.with_context(&message)))?;
         let counts = self.all_counts();
         self.trace.record(&[counts.entries, counts.attempts, self.now]);
-        Ok(Report { counts, trace: self.trace.hash(), simulated_ms: self.now })
+        let commands = self.history.lock().commands.clone();
+        Ok(Report { counts, commands, trace: self.trace.hash(), simulated_ms: self.now })
+    }
+
+    /// Adds the restore and the clock resets to a violation, because they change what to expect.
+    fn with_context(&self, message: &str) -> String {
+        let header = self.history.lock().latest().tables().header;
+        format!("{message}\n  started at {EPOCH}, {:?}, restore: {:?}", header.clock, header.restore)
     }
 
     /// Records a violation. Only the first one is reported.
@@ -210,12 +237,27 @@ impl Simulation {
             Event::Fault(fault) => self.on_fault(fault),
             Event::Sites => self.on_sites_tick(),
             Event::Heal(partition) => self.network.heal(partition),
-            Event::Quiet => {
-                self.heal_faults();
-                self.finish_client();
-                self.events.schedule(self.now + SCHEDULES_STOP_AFTER_MS, Event::CheckIdle);
+            Event::Operator => {
+                self.events.schedule(self.now + OPERATOR_INTERVAL_MS, Event::Operator);
+                self.replace_members();
+                self.advance_recovery();
             }
+            Event::Quiet => self.on_quiet(),
             Event::CheckIdle => self.on_check_idle(),
+        }
+    }
+
+    /// Ends the chaos phase, or extends it if the faults have delayed a part of the scenario.
+    fn on_quiet(&mut self) {
+        if self.pipelines.has_tried_everything() && self.recovery.is_over() {
+            self.heal_faults();
+            self.finish_client();
+            self.events.schedule(self.now + SCHEDULES_STOP_AFTER_MS, Event::CheckIdle);
+        } else if self.now > self.options.seconds * 1_000 + self.options.quiet_max {
+            self.fail(format!("the scenario is stuck, and {}", self.describe_pending_work()));
+        } else {
+            self.chaos_until += CHECK_INTERVAL_MS;
+            self.events.schedule(self.chaos_until, Event::Quiet);
         }
     }
 
@@ -223,7 +265,7 @@ impl Simulation {
         if !self.schedules_stopped {
             let has_leader = self.servers.iter().flat_map(|server| &server.up).any(|up| up.leader.is_some());
             if !has_leader || self.now < self.leader_since + CATCH_UP_MS {
-                if self.now > self.options.seconds * 1_000 + ELECTION_MAX_MS + CATCH_UP_MS {
+                if self.now > self.chaos_until + ELECTION_MAX_MS + CATCH_UP_MS {
                     return self.fail("no stable leader after the faults were healed".to_owned());
                 }
                 return self.events.schedule(self.now + CHECK_INTERVAL_MS, Event::CheckIdle);
@@ -234,7 +276,8 @@ impl Simulation {
         }
         self.remove_dead_hosts();
         self.wind_down_services();
-        if self.now > self.options.seconds * 1_000 + self.options.quiet_max {
+        self.wind_down_pipelines();
+        if self.now > self.chaos_until + self.options.quiet_max {
             let message = self.describe_pending_work();
             return self.fail(message);
         }
@@ -244,6 +287,7 @@ impl Simulation {
     fn is_finished(&self) -> bool {
         self.schedules_stopped
             && self.client.services == Phase::Absent
+            && self.pipelines.is_finished
             && self.client.is_idle()
             && self.are_sites_settled()
             && self.is_idle()

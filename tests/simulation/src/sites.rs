@@ -2,12 +2,13 @@
 //!
 //! A promotion works on a copy of the standby's state and has no agents. That is the worst case, because no node
 //! reports what the other site has run. The copy is then discarded, and the fenced site must recover.
+//! [`crate::restore`] covers the promotion after which the agents continue.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use berth_calendar::ScheduleCache;
-use berth_raft::driver::{ChangeRequest, Input, Status, fence_wait};
+use berth_raft::driver::{ChangeRequest, Status, fence_wait};
 use berth_state::forecast::simulate;
 use berth_state::{State, due, invariants};
 use berth_types::command::Command;
@@ -18,7 +19,7 @@ use crate::options::Options;
 use crate::runtime::events::Event;
 use crate::runtime::network::Partition;
 use crate::runtime::random::Random;
-use crate::server::Running;
+use crate::server::{Running, peer_address};
 use crate::simulation::{EPOCH, Simulation};
 
 const TICK_MS: u64 = 250;
@@ -93,7 +94,7 @@ impl Simulation {
         awake.filter_map(|server| Some((server.id, server.up.as_ref()?)))
     }
 
-    fn serving_leader(&self) -> Option<(u64, Status)> {
+    pub(crate) fn serving_leader(&self) -> Option<(u64, Status)> {
         let leaders = self.awake_servers().filter(|(_, running)| running.leader.is_some());
         leaders
             .map(|(id, running)| (id, running.member.status().clone()))
@@ -115,7 +116,7 @@ impl Simulation {
             return Phase::Connected;
         };
         let change = if membership.next_id() <= self.options.servers() {
-            ChangeRequest::AddStandby { address: format!("member-{}:1", membership.next_id()) }
+            ChangeRequest::AddStandby { address: peer_address(membership.next_id()) }
         } else if self.quiet {
             return Phase::Connected;
         } else if membership.fence_after().is_none() {
@@ -125,11 +126,7 @@ impl Simulation {
         } else {
             ChangeRequest::SwitchOver { to: membership.standbys().collect() }
         };
-        self.history.lock().log_event(|| format!("operator: {change:?}"));
-        if let Some(running) = &mut self.server(leader).up {
-            running.member.step(Input::Change { request: 0, change });
-        }
-        self.drive(leader);
+        self.request_change(leader, change);
         Phase::Connected
     }
 

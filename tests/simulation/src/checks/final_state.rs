@@ -7,6 +7,7 @@ use berth_types::time::Timestamp;
 
 use crate::checks::services::find_unsettled;
 use crate::client::find_lost_write;
+use crate::client::pipelines::backlog;
 use crate::simulation::{EPOCH, Simulation};
 
 /// Maximum delay before a scheduled time is run or skipped, once all faults are healed.
@@ -42,14 +43,22 @@ impl Simulation {
         );
         for server in &self.servers {
             let status =
-                server.up.as_ref().map(|running| (running.member.applied(), running.member.status().role));
-            message.push_str(&format!("\n  server {} {status:?} of {}", server.id, history.last()));
+                server.up.as_ref().map(|running| (running.member.applied(), running.member.status()));
+            message.push_str(&format!(
+                "\n  server {} {:?} {status:?} of {}",
+                server.id,
+                server.start_mode,
+                history.last()
+            ));
         }
         for (_, node) in state.tables().nodes().iter() {
             message.push_str(&format!(
-                "\n  {} {:?} reported {} drain {:?}",
-                node.name, node.state, node.reported, node.drain
+                "\n  {} {:?} reported {} drain {:?} recovery {:?}",
+                node.name, node.state, node.reported, node.drain, node.recovery
             ));
+        }
+        for line in backlog(state) {
+            message.push_str(&format!("\n  {line}"));
         }
         if let Some(job) = find_unsettled(state) {
             message.push_str(&format!(
@@ -60,7 +69,7 @@ impl Simulation {
             ));
         }
         for (_, run) in state.index().active_runs().iter().copied().take(3) {
-            message.push_str(&format!("\n  {run:?} {:?}", state.run(run).state));
+            message.push_str(&format!("\n  {} {:?}", state.job(state.run(run).job).name, state.run(run)));
             for step in state.run(run).step_handles() {
                 message.push_str(&format!("\n    {:?}", state.step(step)));
             }
@@ -105,6 +114,9 @@ impl Simulation {
             if !Simulation::is_rejected(reply) && cached != Some(reply) {
                 return Err(format!("the reply to {key} was {reply:?}, but the cached reply is {cached:?}"));
             }
+        }
+        if self.options.has_pipelines() {
+            self.check_pipelines(&state)?;
         }
         self.locks.check_histories()?;
         self.check_attempts_run_once(&state)

@@ -19,6 +19,11 @@ pub(crate) struct Fires {
 }
 
 impl Fires {
+    /// Returns a copy of the decisions so far.
+    pub(crate) fn back_up(&self) -> Fires {
+        Fires { decided: self.decided.clone(), runs: self.runs.clone(), plans: ScheduleCache::default() }
+    }
+
     /// Checks the decisions of one command.
     pub(crate) fn check(
         &mut self,
@@ -26,6 +31,11 @@ impl Fires {
         after: &State,
         events: &[StateEvent],
     ) -> Result<(), String> {
+        if before.tables().header.clock.rewound != after.tables().header.clock.rewound {
+            // The cursors have moved back, and pass these times again.
+            self.decided.retain(|(_, at)| *at <= after.time());
+            return Ok(());
+        }
         for event in events {
             match *event {
                 StateEvent::FireDecided { job, logical_date } => {
@@ -75,6 +85,9 @@ impl Fires {
             tenant: &after.tenant(after.job(handle).tenant).name,
             job: &after.job(handle).name,
         };
+        // A time that ran before a restore or a clock reset is passed without a decision.
+        let ran_earlier =
+            |at: &Timestamp| self.runs.contains(&(handle, *at)) && !self.decided.contains(&(handle, *at));
         let mut last = was.last;
         for (_, logical_date) in self.decided.range((handle, Timestamp(was.last.0 + 1))..=(handle, was.until))
         {
@@ -83,7 +96,10 @@ impl Fires {
                 return Err(format!("{handle:?} has no outcome for {logical_date:?}"));
             };
             for _ in 0..outcome.count {
-                let next = self.plans.next_after(when, owner, last);
+                let mut next = self.plans.next_after(when, owner, last);
+                while let Some(passed) = next.filter(ran_earlier) {
+                    next = self.plans.next_after(when, owner, passed);
+                }
                 last = next.ok_or_else(|| {
                     format!("{handle:?} decided {logical_date:?}, past its last scheduled time")
                 })?;
@@ -98,10 +114,16 @@ impl Fires {
                 }
             }
         }
-        let next = self.plans.next_after(when, owner, last);
         let job = after.job(handle);
         let left = job.superseded.iter().find(|left| left.generation == was.generation);
-        let ok = match (job.cursor.filter(|is| is.generation == was.generation), left) {
+        let cursor = job.cursor.filter(|is| is.generation == was.generation);
+        let reached = cursor.map(|is| is.last).or(left.map(|left| left.last)).unwrap_or(Timestamp::MAX);
+        let mut next = self.plans.next_after(when, owner, last);
+        while let Some(passed) = next.filter(|at| *at <= reached && ran_earlier(at)) {
+            last = passed;
+            next = self.plans.next_after(when, owner, last);
+        }
+        let ok = match (cursor, left) {
             // The first scheduled time of a new schedule may not have been computed yet.
             (Some(is), _) => {
                 is.last == last && (is.next == next || (last == was.last && is.next == Some(last)))

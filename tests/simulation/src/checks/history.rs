@@ -1,17 +1,20 @@
 //! Records the entries that every member applies, and checks the invariants at each log index.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_raft::entry::EntryId;
 use berth_state::{State, invariants};
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Applied, Rejection, Reply};
 use berth_types::command::{Command, Envelope};
+use berth_types::encoding::canonical::VariantName as _;
 use berth_types::time::{Millis, Timestamp};
 
 use crate::checks::fires::Fires;
+use crate::checks::pipelines::Successes;
 use crate::checks::services::Services;
 use crate::counts::Counts;
+use crate::options::Options;
 use crate::simulation::EPOCH;
 
 /// Every transition is checked, but the full state check is expensive and runs only every this many entries.
@@ -22,6 +25,17 @@ const CHECK_EVERY: u64 = 16;
 /// ahead of the others by the largest offset that servers tolerate, and for those other clocks being off by
 /// their skew plus half the round-trip time of a clock poll.
 const AHEAD_MAX: Millis = Millis(6_000);
+
+/// The log of a restored cluster starts this far after its backup, as in production.
+const INDEX_GAP: u64 = 1_000_000_000;
+
+/// The state after a log entry, and the scheduled times that had been decided by then.
+#[derive(Debug)]
+pub(crate) struct Backup {
+    pub(crate) entry: EntryId,
+    pub(crate) state: State,
+    fires: Fires,
+}
 
 /// An entry as it was first applied by any member.
 #[derive(Debug, Clone, Copy)]
@@ -37,7 +51,12 @@ pub(crate) struct History {
     records: BTreeMap<u64, Record>,
     /// The state after the last entry that any member applied.
     latest: State,
-    leaders: BTreeMap<u64, u64>,
+    /// The leader of each cluster epoch and term.
+    leaders: BTreeMap<(u64, u64), u64>,
+    /// The names of the commands that were accepted.
+    pub(crate) commands: BTreeSet<&'static str>,
+    /// `None` if the scenario has no pipelines.
+    successes: Option<Successes>,
     pub(crate) fires: Fires,
     pub(crate) services: Services,
     counts: Counts,
@@ -49,17 +68,19 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub(crate) fn new(verbose: bool) -> History {
+    pub(crate) fn new(options: &Options) -> History {
         History {
             records: BTreeMap::new(),
             latest: State::new(),
             leaders: BTreeMap::new(),
+            commands: BTreeSet::new(),
+            successes: options.has_pipelines().then(Successes::default),
             fires: Fires::default(),
             services: Services::default(),
             counts: Counts::default(),
             violation: None,
             now: 0,
-            log: verbose.then(Vec::new),
+            log: options.verbose.then(Vec::new),
         }
     }
 
@@ -85,6 +106,22 @@ impl History {
     /// The last index that any member applied.
     pub(crate) fn last(&self) -> u64 {
         self.records.keys().next_back().copied().unwrap_or(0)
+    }
+
+    pub(crate) fn back_up(&self) -> Backup {
+        let index = self.last();
+        let entry = EntryId { term: self.records[&index].term, index };
+        Backup { entry, state: self.latest.clone(), fires: self.fires.back_up() }
+    }
+
+    /// Starts the history of a restored cluster, and returns the initial position of its log.
+    pub(crate) fn continue_from(&mut self, backup: Backup) -> EntryId {
+        self.log_event(|| format!("the cluster is restored from {:?}", backup.entry));
+        let entry = EntryId { term: backup.entry.term + 1, index: backup.entry.index + INDEX_GAP };
+        self.store(entry, &[], &backup.state);
+        self.latest = backup.state;
+        self.fires = backup.fires;
+        entry
     }
 
     pub(crate) fn contains(&self, index: u64) -> bool {
@@ -120,16 +157,28 @@ impl History {
         if let Ok(Command::Report(_)) = &command {
             self.count_rejected_report(&applied.reply);
         }
+        if let Ok(command) = &command
+            && !matches!(applied.reply, Reply::Rejected(_))
+        {
+            self.commands.insert(command.variant_name());
+        }
         let full_check = entry.index.is_multiple_of(CHECK_EVERY);
         let result = invariants::check_transition(before, after)
             .and_then(|()| if full_check { invariants::check(after) } else { Ok(()) });
         let time = self.check_time_not_ahead(after);
         let fires = time.and_then(|()| self.fires.check(before, after, &applied.events));
         let services = self.services.check(after, &mut self.counts);
+        let repeated = self
+            .successes
+            .as_mut()
+            .and_then(|successes| successes.check(before, after, &applied.events).err());
         if let Some(message) =
-            services.err().or(result.err().map(|result| result.to_string())).or(fires.err())
+            services.err().or(result.err().map(|result| result.to_string())).or(fires.err()).or(repeated)
         {
-            self.record_violation(format!("at log index {}: {message}", entry.index));
+            self.record_violation(format!(
+                "at log index {}: {message}\n  {command:?} -> {applied:?}",
+                entry.index
+            ));
         }
         self.latest = after.clone();
     }
@@ -177,7 +226,8 @@ impl History {
 
     /// Checks that each term has only one leader.
     pub(crate) fn record_leader(&mut self, term: u64, member: u64) {
-        let known = *self.leaders.entry(term).or_insert(member);
+        let epoch = self.latest.tables().header.cluster_epoch;
+        let known = *self.leaders.entry((epoch, term)).or_insert(member);
         if known != member {
             self.record_violation(format!("two leaders in term {term}: {known} and {member}"));
         }
@@ -209,6 +259,8 @@ impl History {
             StateEvent::FireDecided { .. } => counts.fires += 1,
             StateEvent::AttemptPlaced { attempt, .. } => {
                 counts.attempts += 1;
+                counts.adopted_attempts +=
+                    u64::from(after.restore().is_some_and(|restore| restore.lost().contains(attempt)));
                 let task = after.task_spec(after.step_of_attempt(*attempt));
                 counts.service_restarts +=
                     u64::from(task.service.is_some() && after.attempt(*attempt).number > 1);

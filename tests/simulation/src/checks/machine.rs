@@ -6,6 +6,7 @@ use berth_raft::entry::EntryId;
 use berth_raft::machine::{Observer, RestoreError, StateMachine, TooOldError};
 use berth_scheduler::raft_log::state_machine::{ClusterStateMachine, StateView};
 use berth_scheduler::raft_log::views::Publisher;
+use berth_state::State;
 use berth_types::command::reply::Applied;
 
 use crate::checks::history::History;
@@ -34,8 +35,8 @@ pub(crate) struct CheckedMachine {
 }
 
 impl CheckedMachine {
-    pub(crate) fn new(history: SharedHistory) -> CheckedMachine {
-        CheckedMachine { inner: ClusterStateMachine::new(), history: OnceLock::from(history) }
+    pub(crate) fn new(history: SharedHistory, state: State) -> CheckedMachine {
+        CheckedMachine { inner: ClusterStateMachine::from(state), history: OnceLock::from(history) }
     }
 
     pub(crate) fn machine(&self) -> &ClusterStateMachine {

@@ -40,6 +40,10 @@ impl Simulation {
                 let known = state.tables().attempts().get(execution.attempt);
                 let known = known.map(|attempt| (attempt.task, attempt.node));
                 let Some((task, node)) = known.or_else(|| done.get(&execution.attempt).copied()) else {
+                    // A restored cluster adopts only the latest attempt of each task.
+                    if state.restore().is_some_and(|restore| restore.lost().contains(&execution.attempt)) {
+                        continue;
+                    }
                     return Err(format!("unknown attempt {} was started", execution.attempt));
                 };
                 // A removed node's name is no longer in the state.

@@ -92,7 +92,7 @@ pub(crate) fn child(random: &mut Random, tenant: &str) -> Arc<JobSpec> {
 }
 
 /// Replaces a task's program, and clears the fields that do not apply to the new one.
-fn make_control_task(task: &mut TaskSpec, control: Control) {
+pub(super) fn make_control_task(task: &mut TaskSpec, control: Control) {
     if !matches!(control, Control::Job(ChildJob { detached: false, .. })) {
         (task.retry, task.runtime.timeout) = (Retry::default(), None);
     }

@@ -152,6 +152,8 @@ pub(crate) enum Event {
     CheckIdle,
     /// The operator of a cluster with two sites gets a turn.
     Sites,
+    /// The operator gets a turn to replace members, and to back up or restore the cluster.
+    Operator,
 }
 
 impl Event {
@@ -190,6 +192,7 @@ impl Event {
             | Event::Heal(_)
             | Event::Quiet
             | Event::Sites
+            | Event::Operator
             | Event::CheckIdle => None,
         }
     }
@@ -242,6 +245,7 @@ impl Event {
             Event::Quiet => 2_500,
             Event::CheckIdle => 2_600,
             Event::Sites => 3_500,
+            Event::Operator => 3_600,
         }
     }
 }

@@ -34,7 +34,8 @@ impl Simulation {
     pub(crate) fn on_clock_poll(&mut self, id: u64, generation: Generation) {
         let Some(running) = self.running(id, generation) else { return };
         let membership = running.member.status().membership.clone();
-        for peer in membership.active().filter(|peer| *peer != id) {
+        let hosts: Vec<u64> = membership.active().filter_map(|member| self.host_of(member)).collect();
+        for peer in hosts.into_iter().filter(|peer| *peer != id) {
             let here = Endpoint::Server(id);
             let there = Endpoint::Server(peer);
             let cut = self.network.is_partitioned(here, there) || self.network.is_partitioned(there, here);

@@ -9,6 +9,7 @@ use berth_scheduler::clock::ClockSkew;
 use berth_scheduler::leader::{
     Config, ConnectionId, Input, Leader, Now, Output, ProposalId, redirect_to_leader,
 };
+use berth_scheduler::notifier::InFlight;
 use berth_scheduler::raft_log::Request;
 use berth_types::command::Command;
 use berth_types::command::reply::Applied;
@@ -18,6 +19,7 @@ use crate::agent::connection::Down;
 use crate::client::Response;
 use crate::runtime::events::{Event, Generation};
 use crate::runtime::network::Endpoint;
+use crate::server::quorum::Quorum;
 use crate::server::{CLUSTER, Waiter};
 use crate::simulation::Simulation;
 
@@ -53,11 +55,14 @@ impl Simulation {
         let now = self.leader_now(id);
         let rest_above_nodes = if self.options.idle_heartbeats { 0 } else { usize::MAX };
         let config = Config { idle_heartbeat_above_nodes: rest_above_nodes, ..Config::default() };
+        let quorum = if self.options.has_severe_faults() { Quorum::Unconfirmed } else { Quorum::Confirmed };
         let Some(running) = self.server(id).up.as_mut() else { return };
         if running.leader.as_ref().map(Leader::term) == ready {
             return;
         }
         running.leader = None;
+        running.quorum = quorum;
+        running.deliveries = InFlight::default();
         let left: Vec<ConnectionId> = std::mem::take(&mut running.agents).into_iter().collect();
         if let Some(term) = ready {
             let view = running.views.latest();
@@ -93,13 +98,17 @@ impl Simulation {
         for LateReport { term, ticket, request, .. } in due {
             self.propose(id, term, request, Waiter::Leader(term, ticket));
         }
-        self.feed(id, Input::Tick);
+        if self.check_quorum(id) {
+            self.feed(id, Input::Tick);
+        }
     }
 
     pub(crate) fn on_leader_turn(&mut self, id: u64, generation: Generation) {
         let Some(running) = self.running(id, generation) else { return };
         running.turning = false;
-        while let Some(input) = self.next_input(id) {
+        while self.check_quorum(id)
+            && let Some(input) = self.next_input(id)
+        {
             self.feed(id, input);
         }
         self.drive(id);
@@ -147,7 +156,7 @@ impl Simulation {
         }
     }
 
-    fn feed(&mut self, id: u64, input: Input) {
+    pub(super) fn feed(&mut self, id: u64, input: Input) {
         let now = self.leader_now(id);
         let Some(leader) = self.server(id).up.as_mut().and_then(|running| running.leader.as_mut()) else {
             return;
@@ -213,6 +222,10 @@ impl Simulation {
                 running.outcomes.push_back((term, ticket, Err(busy.into())));
                 self.schedule_leader_turn(id);
             }
+            Waiter::Notifier(notification) => {
+                let Some(running) = self.server(id).up.as_mut() else { return };
+                running.deliveries.finish(notification);
+            }
             Waiter::Instance(call) => self.on_lock_written(call, None),
             Waiter::Client { request, attempt } => {
                 self.respond_to_client(id, request, attempt, Err(busy));
@@ -222,7 +235,9 @@ impl Simulation {
 
     /// Handles a client request. The leader proposes it, and other servers redirect to the leader.
     pub(crate) fn on_request(&mut self, request: usize, attempt: u32, server: u64) {
-        if self.network.is_partitioned(Endpoint::Client, Endpoint::Server(server)) {
+        if self.network.is_partitioned(Endpoint::Client, Endpoint::Server(server))
+            || self.client.is_abandoned(request)
+        {
             return;
         }
         let Some(running) = self.server(server).up.as_ref() else {
@@ -236,7 +251,8 @@ impl Simulation {
                 self.drive(server);
             }
             None => {
-                let hint = status.leader;
+                let leader = status.leader;
+                let hint = leader.and_then(|member| self.host_of(member));
                 self.reply(server, request, attempt, Response::NotLeader(hint));
             }
         }
@@ -251,7 +267,9 @@ impl Simulation {
     ) {
         let response = match result {
             Ok((entry, applied)) => Response::Applied(entry.index, Box::new(applied.reply.clone())),
-            Err(ProposeError::NotLeader { leader }) => Response::NotLeader(leader),
+            Err(ProposeError::NotLeader { leader }) => {
+                Response::NotLeader(leader.and_then(|member| self.host_of(member)))
+            }
             Err(ProposeError::Busy { retry_after_ms }) => Response::Busy(retry_after_ms),
             Err(ProposeError::Unknown | ProposeError::Stopped) => Response::Unknown,
             Err(ProposeError::TooLarge { .. }) => {
@@ -273,13 +291,14 @@ impl Simulation {
     /// Returns the redirect that a follower sends to an agent.
     pub(crate) fn redirect(&mut self, id: u64) -> Box<agent::ToAgent> {
         let leader = self.server(id).up.as_ref().and_then(|running| running.member.status().leader);
-        let reached = leader.filter(|leader| {
+        let reached = leader.and_then(|member| self.host_of(member)).filter(|leader| {
             let here = Endpoint::Server(id);
             let there = Endpoint::Server(*leader);
             !self.network.is_partitioned(here, there) && !self.network.is_partitioned(there, here)
         });
         let address = reached.map(crate::agent::connection::address).unwrap_or_default();
+        let member_id = self.server(id).member_id;
         let member = &self.server(id).up.as_ref().expect("the server is running").member;
-        Box::new(redirect_to_leader(id, member.status(), address))
+        Box::new(redirect_to_leader(member_id, member.status(), address))
     }
 }

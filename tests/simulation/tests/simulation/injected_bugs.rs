@@ -82,7 +82,7 @@ fn fire_without_compare_and_set_runs_a_wrong_time() {
 fn premature_rescheduling_runs_a_task_twice_at_once() {
     assert_detected(Case {
         bug: Some(Bug::PrematureAbandon),
-        scenario: Scenario::Any,
+        scenario: Scenario::Transient,
         seed: 1,
         symptom: "ran concurrently",
     });

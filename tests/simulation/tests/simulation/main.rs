@@ -5,53 +5,82 @@
 
 #![allow(clippy::print_stdout, reason = "the tests print their coverage counters")]
 
+mod coverage;
 mod injected_bugs;
 mod year;
 
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 
-use berth_simulation::{self as sim, Counts, Options, Scenario, size};
+use berth_simulation::{self as sim, Counts, Options, Report, Scenario, size};
 
 /// Simulated seconds of chaos in each seed.
 const SECONDS: u64 = 60;
 
-#[test]
-fn invariants_hold_on_all_seeds_and_replays_are_deterministic() {
-    let seeds = size(4, 100, 1_000);
-    let next = AtomicU64::new(1);
-    let total = Mutex::new(Counts::default());
-    let failures = Mutex::new(Vec::new());
-    let work = || {
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed > seeds {
-                return;
-            }
-            let options = Options::from_seed(seed, SECONDS);
-            let outcome = sim::run(&options);
-            if seed % 10 == 1 && sim::run(&options) != outcome {
-                let text = format!("seed {seed} is nondeterministic on replay\n{options}");
-                failures.lock().unwrap_or_else(PoisonError::into_inner).push(text);
-            }
+// The coverage test shares these seeds with the tests of their scenarios, so that each runs only once.
+static ANY: LazyLock<Seeds> = LazyLock::new(|| Seeds::run(Scenario::Any, size(4, 100, 1_000), SECONDS));
+static SERVICES: LazyLock<Seeds> =
+    LazyLock::new(|| Seeds::run(Scenario::Services, size(1, 100, 1_000), SECONDS));
+static PIPELINES: LazyLock<Seeds> = LazyLock::new(|| Seeds::run(Scenario::Pipelines, size(1, 30, 500), 20));
+static RESTORE: LazyLock<Seeds> = LazyLock::new(|| Seeds::run(Scenario::Restore, size(2, 30, 500), 10));
+
+/// The combined results of the first seeds of a scenario.
+#[derive(Default)]
+struct Seeds {
+    count: u64,
+    counts: Counts,
+    commands: BTreeSet<&'static str>,
+    failures: Vec<String>,
+}
+
+impl Seeds {
+    fn run(scenario: Scenario, count: u64, seconds: u64) -> Seeds {
+        let next = AtomicU64::new(1);
+        let work = || {
+            let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed))
+                .take_while(|seed| *seed <= count);
+            Vec::from_iter(seeds.map(|seed| run_seed(&Options::from_seed(seed, seconds).with(scenario))))
+        };
+        let outcomes = thread::scope(|scope| {
+            [scope.spawn(work), scope.spawn(work)]
+                .map(|worker| worker.join().expect("a seed catches its panics"))
+        });
+        let mut total = Seeds { count, ..Seeds::default() };
+        for outcome in outcomes.into_iter().flatten() {
             match outcome {
-                Ok(report) => *total.lock().unwrap_or_else(PoisonError::into_inner) += report.counts,
-                Err(violation) => {
-                    failures.lock().unwrap_or_else(PoisonError::into_inner).push(violation.to_string());
+                Ok(report) => {
+                    total.counts += report.counts;
+                    total.commands.extend(report.commands);
                 }
+                Err(failure) => total.failures.push(failure),
             }
         }
-    };
-    thread::scope(|scope| {
-        scope.spawn(work);
-        scope.spawn(work);
-    });
-    let failures = failures.into_inner().unwrap_or_else(PoisonError::into_inner);
-    assert!(failures.is_empty(), "{} of {seeds} seeds failed\n{}", failures.len(), failures.join("\n\n"));
+        total
+    }
 
-    let counts = total.into_inner().unwrap_or_else(PoisonError::into_inner);
-    println!("{seeds} seeds of at least {SECONDS} s:\n{counts}");
+    /// Asserts that all seeds have passed, and returns their total counts.
+    fn passed(&self) -> Counts {
+        let Seeds { count, counts, failures, .. } = self;
+        assert!(failures.is_empty(), "{} of {count} seeds failed\n{}", failures.len(), failures.join("\n\n"));
+        println!("{count} seeds:\n{counts}");
+        *counts
+    }
+}
+
+fn run_seed(options: &Options) -> Result<Report, String> {
+    let outcome = sim::run(options);
+    if options.scenario == Scenario::Any && options.seed % 10 == 1 && sim::run(options) != outcome {
+        return Err(format!("seed {} is nondeterministic on replay\n{options}", options.seed));
+    }
+    outcome.map_err(|violation| violation.to_string())
+}
+
+#[test]
+fn invariants_hold_on_all_seeds_and_replays_are_deterministic() {
+    let seeds = ANY.count;
+    let counts = ANY.passed();
     let minimum = [
         ("leader changes", counts.leader_changes, 300),
         ("torn writes", counts.torn_writes, 150),
@@ -68,6 +97,9 @@ fn invariants_hold_on_all_seeds_and_replays_are_deterministic() {
         ("changes of facts", counts.facts_changes, 200),
         ("batched proposals", counts.batched_proposals, 2_000),
         ("wrong clocks", counts.wrong_clocks, 60),
+        ("disk failures", counts.disk_failures, 100),
+        ("replaced members", counts.replaced_members, 30),
+        ("quorum checks", counts.quorum_checks, 10),
     ];
     for (what, count, minimum) in minimum {
         // The minimum counts assume 100 seeds. Runs with fewer seeds vary more, so they only need to reach a
@@ -79,15 +111,22 @@ fn invariants_hold_on_all_seeds_and_replays_are_deterministic() {
 
 /// Runs a scenario for a number of seeds, all of which must pass. Returns the total counts.
 fn run_scenario(scenario: Scenario, seeds: u64) -> Counts {
-    let mut total = Counts::default();
-    for seed in 1..=seeds {
-        match sim::run(&Options::from_seed(seed, SECONDS).with(scenario)) {
-            Ok(report) => total += report.counts,
-            Err(violation) => panic!("{violation}"),
-        }
-    }
-    println!("{seeds} seeds of {}:\n{total}", scenario.name());
-    total
+    Seeds::run(scenario, seeds, SECONDS).passed()
+}
+
+#[test]
+fn pipelines_neither_lose_nor_repeat_work() {
+    PIPELINES.passed();
+}
+
+#[test]
+fn agents_continue_after_a_restore_or_promotion() {
+    let counts = RESTORE.passed();
+    assert!(
+        counts.adopted_attempts >= RESTORE.count,
+        "only {} attempts were adopted",
+        counts.adopted_attempts
+    );
 }
 
 #[test]
@@ -133,8 +172,8 @@ fn elects_and_commits_in_batches_with_slow_disks() {
 
 #[test]
 fn services_stay_within_their_budget_and_recover() {
-    let seeds = size(1, 100, 1_000);
-    let counts = run_scenario(Scenario::Services, seeds);
+    let seeds = SERVICES.count;
+    let counts = SERVICES.passed();
     assert!(counts.replacements >= 15 * seeds, "only {} replacements", counts.replacements);
     assert!(
         counts.replacements_in_place >= 2 * seeds,
