@@ -172,7 +172,8 @@ impl Outputs {
     /// Estimates the memory that the outputs use, in bytes. For short values, it is many times [`Outputs::bytes`].
     pub fn memory(&self) -> u64 {
         const MAP_BYTES: u64 = 640;
-        const KEY_BYTES: u64 = 96;
+        // Half of this is for the key's entries in the index of value counts.
+        const KEY_BYTES: u64 = 192;
         let maps = 1 + u64::from(!self.large.is_empty()) + u64::from(!self.files.is_empty());
         maps * MAP_BYTES + self.keys().count() as u64 * KEY_BYTES + crate::encoding::stored::footprint(self)
     }
