@@ -136,6 +136,11 @@ impl CgroupSet {
         }
     }
 
+    /// Returns true once every process in the v2 cgroup has left its system call and is frozen.
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.unified.as_ref().is_some_and(|cgroup| read_counter(&cgroup.join("cgroup.events"), "frozen") == 1)
+    }
+
     /// Reads the counters. Unreadable counters are reported as zero.
     pub fn usage(&self) -> Usage {
         let memory = self.memory();
@@ -151,6 +156,15 @@ impl CgroupSet {
     /// Returns the current memory usage in bytes.
     pub fn memory(&self) -> u64 {
         read_number(&self.file("memory", "memory.current", "memory.usage_in_bytes"))
+    }
+
+    /// Returns the bytes of page tables, inodes, buffers and other kernel memory.
+    pub(crate) fn kernel_memory(&self) -> u64 {
+        let text = fs::read_to_string(self.file("memory", "memory.stat", "memory.kmem.usage_in_bytes"))
+            .unwrap_or_default();
+        text.trim()
+            .parse()
+            .unwrap_or_else(|_| ["kernel", "sock"].iter().filter_map(|key| parse_counter(&text, key)).sum())
     }
 
     /// Returns the memory limit in bytes. Without a limit, this is `None` or a huge number.

@@ -225,7 +225,8 @@ pub(crate) fn launch(
         _ => prepare("prepare the layout of the task's root file system")(error),
     })?;
     let is_preloader = warm.is_some() && spec.preload.is_some();
-    let start_dir = if is_preloader { PathBuf::from("/") } else { spec.work_dir(dir) };
+    let start_dir =
+        if is_preloader && spec.project.is_none() { PathBuf::from("/") } else { spec.work_dir(dir) };
     let prepared = Prepared {
         args: ExecArgs::new(spec, &resolve_program(spec, &work_dir, sandbox.as_ref())?, &start_dir)?,
         null: OpenOptions::new()

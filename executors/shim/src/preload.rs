@@ -17,7 +17,8 @@ use std::io::{self, Read, Seek, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns};
@@ -25,6 +26,7 @@ use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::Pid;
 use rustix::fs::{MemfdFlags, memfd_create};
 
+use crate::cgroup::CgroupSet;
 use crate::launch::{self, Error, Task};
 use crate::process::Pidfd;
 use crate::record::{LaunchSpec, PreloadSpec};
@@ -35,6 +37,11 @@ use crate::sys::{self, Namespaces};
 
 /// A preloader is replaced once it has grown by this many bytes since its first task.
 const GROWTH_MAX: u64 = 16 << 20;
+/// It is also replaced once its tasks have left this many bytes of kernel memory. Most of that is caches, but the
+/// preloader could be holding it.
+const KERNEL_MEMORY_MAX: u64 = 64 << 20;
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
+const FREEZE_CHECK_INTERVAL: Duration = Duration::from_micros(200);
 /// The least memory, in bytes, that a task's limit must leave beside the preloader.
 const TASK_MEMORY_MIN: u64 = 4 << 20;
 /// The number of bytes of a message that fit in an attempt's result.
@@ -53,6 +60,7 @@ pub(crate) struct Preloader {
     memory: u64,
     /// The value of `memory` after the first task.
     initial_memory: Option<u64>,
+    kernel_memory: u64,
 }
 
 impl Preloader {
@@ -81,6 +89,7 @@ impl Preloader {
             mounts: TaskMounts::default(),
             memory: 0,
             initial_memory: None,
+            kernel_memory: 0,
         };
         Ok((preloader, Task { status, ..imports }))
     }
@@ -140,7 +149,9 @@ impl Preloader {
         }
         let Some(remaining) = task.cgroups.live_usage().unreclaimable_memory else { return false };
         self.memory += remaining;
-        self.memory <= *self.initial_memory.get_or_insert(self.memory) + GROWTH_MAX
+        self.kernel_memory += task.cgroups.kernel_memory();
+        self.kernel_memory <= KERNEL_MEMORY_MAX
+            && self.memory <= *self.initial_memory.get_or_insert(self.memory) + GROWTH_MAX
     }
 
     /// Runs `work`, which must not allocate, in a child that has joined the preloader's mount namespace.
@@ -158,8 +169,21 @@ impl Preloader {
     }
 }
 
+/// Moves a preloader from a task's cgroups to its parking. It is frozen first, because a system call that is in progress
+/// could go on allocating memory outside the task's limit.
+pub(crate) fn park(pid: Pid, task: &CgroupSet, preload: &PreloadSpec) -> io::Result<()> {
+    task.freeze(true)?;
+    let deadline = Instant::now() + FREEZE_TIMEOUT;
+    while !task.is_frozen() && Instant::now() < deadline {
+        thread::sleep(FREEZE_CHECK_INTERVAL);
+    }
+    let moved =
+        if task.is_frozen() { move_to(pid, &preload.parking) } else { Err(io::ErrorKind::TimedOut.into()) };
+    task.freeze(false).and(moved)
+}
+
 /// Moves a process with all its threads into cgroups, in the given order.
-pub(crate) fn move_to<'a>(pid: Pid, cgroups: impl IntoIterator<Item = &'a PathBuf>) -> io::Result<()> {
+fn move_to<'a>(pid: Pid, cgroups: impl IntoIterator<Item = &'a PathBuf>) -> io::Result<()> {
     cgroups.into_iter().try_for_each(|cgroup| fs::write(cgroup.join("cgroup.procs"), pid.to_string()))
 }
 

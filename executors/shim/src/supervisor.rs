@@ -318,7 +318,7 @@ impl<'a> Supervisor<'a> {
         let Some((status, preload)) = reported.zip(self.spec.preload.as_ref()) else { return };
         if self.exit_status.replace(status).is_none() {
             let child = self.termination.processes().child;
-            self.is_parked = preload::move_to(child, &preload.parking).is_ok();
+            self.is_parked = preload::park(child, &self.spec.cgroups, preload).is_ok();
             if !self.is_parked {
                 self.termination.kill_child();
             }

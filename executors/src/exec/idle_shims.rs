@@ -18,6 +18,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const PRELOADER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of idle shims. Each uses two file descriptors.
 const MAX_IDLE_SHIMS: usize = 256;
+/// A tenant with this many idle preloaders loses one for each new one. Runs that take turns need more than one.
+const SPARE_PRELOADERS: usize = 3;
 
 /// Identifies the tasks that can follow each other in one shim.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,14 +74,18 @@ impl IdleShims {
 
     /// Takes an idle shim. The most recently used one is chosen, so that surplus shims time out.
     ///
-    /// If a new preloader is needed, the tenant's idle ones are shut down. Their memory counts toward no task, so they
-    /// must not accumulate.
+    /// If a new preloader is needed, it may replace the tenant's oldest idle one. Their memory counts toward no task, so
+    /// they must not accumulate.
     pub(super) fn take(&self, key: &ReuseKey) -> Option<(Pidfd, ReusableShim)> {
         let mut shims = self.shims();
         let at = shims.iter().rposition(|(.., reusable)| reusable.key == *key);
         if let (None, ReuseKey::Preload { tenant: own, .. }) = (at, key) {
-            shims
-                .retain(|(.., idle)| !matches!(&idle.key, ReuseKey::Preload { tenant, .. } if tenant == own));
+            let is_own =
+                |at: &usize| matches!(&shims[*at].2.key, ReuseKey::Preload { tenant, .. } if tenant == own);
+            let preloaders: Vec<usize> = (0..shims.len()).filter(is_own).collect();
+            if preloaders.len() >= SPARE_PRELOADERS {
+                shims.remove(preloaders[0]);
+            }
         }
         shims.remove(at?).map(|(_, shim, reusable)| (shim, reusable))
     }

@@ -420,13 +420,14 @@ pub(super) fn preload_spec(
     let script_dir = script_dir.display().to_string();
     let command = [task.command[0].as_str(), "-u", "-c", PRELOADER, script_dir.trim_end_matches('/')]
         .map(str::to_owned);
-    let environment = task.environment.iter().filter(|(name, _)| !name.starts_with(RESERVED_ENV_PREFIX)).map(
-        |(name, value)| {
-            // By default, `HOME` is in the attempt's directory.
-            let is_private = Path::new(value).starts_with(&launch.dir);
-            (name.clone(), if is_private { "/tmp".to_owned() } else { value.clone() })
-        },
-    );
+    // Parameters are the same for a whole run, and the SDK reads them when it is imported.
+    let is_shared =
+        |name: &str| name.strip_prefix(RESERVED_ENV_PREFIX).is_none_or(|rest| rest.starts_with("PARAM_"));
+    let environment = task.environment.iter().filter(|(name, _)| is_shared(name)).map(|(name, value)| {
+        // By default, `HOME` is in the attempt's directory.
+        let is_private = Path::new(value).starts_with(&launch.dir);
+        (name.clone(), if is_private { "/tmp".to_owned() } else { value.clone() })
+    });
     Some(PreloadSpec {
         command: command.into_iter().chain(python.preload.iter().cloned()).collect(),
         environment: environment.collect(),

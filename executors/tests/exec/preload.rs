@@ -118,6 +118,14 @@ print(random.random())";
 }
 
 #[test]
+fn file_that_a_preloaded_module_holds_is_flushed_at_exit() {
+    let Some(mut node) = Node::new("def cycle(): pass") else { return };
+    let launch =
+        node.launch("import library; library.file = open('/dev/stdout', 'w'); library.file.write('kept')");
+    assert_eq!(node.run(&launch), "kept");
+}
+
+#[test]
 fn different_environment_or_user_repeats_the_import() {
     let Some(mut node) = Node::new("") else { return };
     for mode in ["a", "b"] {
@@ -136,13 +144,13 @@ fn secret_reaches_neither_the_preloader_nor_the_next_task() {
     const SEARCH: &str = "
 import library, re
 print(library.IMPORT)
-assert 'secrets' not in open('/proc/mounts').read()
+assert '/secrets/' not in open('/proc/mounts').read()
 with open('/proc/self/mem', 'rb', 0) as memory:
     for start, end in re.findall(r'(\\w+)-(\\w+) rw', open('/proc/self/maps').read()):
         memory.seek(int(start, 16))
         assert not re.search(rb's\\dcr\\dt', memory.read(int(end, 16) - int(start, 16)))";
     for parent in ["/run", "/opt", "/tmp"] {
-        let Some(mut node) = Node::new_in(parent, "assert 'secrets' not in open('/proc/mounts').read()")
+        let Some(mut node) = Node::new_in(parent, "assert '/secrets/' not in open('/proc/mounts').read()")
         else {
             return;
         };
@@ -222,7 +230,8 @@ fn modules_that_cannot_be_forked_are_reported() {
         ("import socket; kept = socket.socket()", false, "opens a socket"),
         ("import subprocess; subprocess.Popen(['sleep', '300'])", false, "starts a process"),
         ("os.environ.get('BERTH_OUTPUT')", false, "`library` reads BERTH_OUTPUT"),
-        ("kept = open(__file__)", true, "keeps /berth/files/library.py open"),
+        ("kept = open('library.py')", true, "keeps /berth/files/library.py open"),
+        ("os.mkdir('/tmp/own')", true, "has created /tmp/own"),
         ("own = random.Random()", true, "`library.own` is preloaded"),
     ] {
         let Some(mut node) = Node::new(library) else { return };

@@ -6,6 +6,7 @@ protocol on stdin.
 
 import _signal
 import _socket
+import atexit
 import gc
 import os
 import sys
@@ -52,7 +53,7 @@ def has_children():
 
 
 def import_checked(name):
-    before = descriptors()
+    before, temporary = descriptors(), set(os.listdir("/tmp"))
     __import__(name)
     opened = sorted(descriptors() - before)
     if "threading" in sys.modules and sys.modules["threading"].active_count() > 1:
@@ -63,6 +64,9 @@ def import_checked(name):
         raise UnsafeToFork("opens a socket")
     if files := [target for target in opened if target.startswith("/") and not target.startswith("/dev/")]:
         warn(f"`{name}` keeps {files[0]} open, and all tasks share its position; do not preload it")
+    # Hidden entries are caches, because /tmp is also the home directory.
+    if created := [entry for entry in set(os.listdir("/tmp")) - temporary if not entry.startswith(".")]:
+        warn(f"`{name}` has created /tmp/{min(created)}, which tasks do not see; do not preload it")
 
 
 def shared_generators():
@@ -71,6 +75,11 @@ def shared_generators():
     for name, module in modules.items():
         variables = vars(module) if type(module) is type(sys) else {}
         yield from (f"{name}.{key}" for key, value in variables.items() if id(type(value)) in kinds)
+
+
+def has_project_modules():
+    files = (str(vars(module).get("__file__")) for module in sys.modules.values() if type(module) is type(sys))
+    return any(file.startswith("/berth/files/") and "/.berth/" not in file for file in files)
 
 
 def import_all(modules, channel):
@@ -183,6 +192,9 @@ def run(arguments):
     """Runs a script or a module as `__main__`."""
     module = sys.modules["__main__"] = type(sys)("__main__")
     module.__builtins__ = sys.modules["builtins"]
+    if "__mp_main__" in sys.modules:
+        # `multiprocessing` finds the classes of its workers' results under this name.
+        sys.modules["__mp_main__"] = module
     if arguments[0] == "-m":
         import runpy
 
@@ -210,6 +222,9 @@ def main():
     close_output()
     # Otherwise, the garbage collector of each task would copy every page with an object.
     gc.freeze()
+    if has_project_modules():
+        # Frozen modules are not finalized, and the project's may rely on that to flush a file.
+        atexit.register(gc.unfreeze)
     request = serve(channel)
     channel.close()
     run(become_task(*request, missing))

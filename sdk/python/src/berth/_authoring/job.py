@@ -188,7 +188,7 @@ def replayed_function(jobs: Sequence[Job], call: Mapping[str, Any], captured: Ma
     if len(graphs) != 1:
         raise GraphError(
             f"importing `{call['module']}` defined {len(graphs)} jobs named `{call['job']}`; "
-            "define the job exactly once, outside `if __name__ == '__main__':`"
+            "define the job exactly once, outside `if __name__ == '__main__':`, and do not preload its module"
         )
     node = graphs[0].nodes.get(os.environ["BERTH_TASK"])
     if not node or not node.call or node.call.function.__qualname__ != call["function"]:
