@@ -19,6 +19,7 @@ _MODULES = {
     "_values.tagged": "register_type",
     "_authoring.blocks": "chain else_ finally_ if_ on_failure step",
     "_authoring.placeholders": "RUN_DATE",
+    "_dbt.group": "dbt",
     "_spec": "Job Spec",
     "_errors": "ConfigError Conflict Denied Error Full GraphError Internal Invalid NotFound OutcomeUnknown "
     "RunFailed SpecWarning Unavailable UpdateFailed Violation",

@@ -6,6 +6,7 @@ from ._authoring.blocks import on_failure as on_failure
 from ._authoring.blocks import step as step
 from ._authoring.placeholders import RUN_DATE as RUN_DATE
 from ._client import AsyncClient as AsyncClient
+from ._dbt.group import dbt as dbt
 from ._decorators import GroupFunction as GroupFunction
 from ._decorators import TaskFunction as TaskFunction
 from ._decorators import branch as branch

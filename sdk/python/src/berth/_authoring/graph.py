@@ -140,13 +140,17 @@ class Node:
 
 
 class Graph:
-    def __init__(self, root: Path, params: Mapping[str, Variable], stop_at: str | None) -> None:
+    def __init__(
+        self, root: Path, params: Mapping[str, Variable], defaults: Mapping[str, Any], stop_at: str | None
+    ) -> None:
+        self.root = root
         self.params = params
+        self.defaults = defaults
         self.nodes: dict[str, Node] = {}
         self.scope = Scope()
         self.last_if: tuple[Scope, int, Condition] | None = None
         """The scope, the number of nodes and the condition at the end of the last `if_` block."""
-        self._root, self._stop_at = root, stop_at
+        self._stop_at = stop_at
         self._recording_frame = sys._getframe(1)
         self._calls_in_try: list[str] = []
 
@@ -188,7 +192,7 @@ class Graph:
             if not node.members:
                 raise GraphError(f"the group `{node.name}` calls no task")
             return Handle(node) if returned is None else _leave_group(node, returned, items)
-        node.call, node.is_branch = Call(node, function, self._root), isinstance(target, BranchFunction)
+        node.call, node.is_branch = Call(node, function, self.root), isinstance(target, BranchFunction)
         if node.name == self._stop_at:
             raise Reached
         node.call.bind(args, kwargs)

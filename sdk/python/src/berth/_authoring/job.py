@@ -57,7 +57,8 @@ class FunctionJob(Job):
         self._file = running if self._is_replayable else own
         self._root = self._find_root().resolve()
         is_replay = _context.call is not None and _context.call.get("job") == name
-        self._graph = Graph(self._root, arguments, os.environ["BERTH_TASK"] if is_replay else None)
+        stop_at = os.environ["BERTH_TASK"] if is_replay else None
+        self._graph = Graph(self._root, arguments, fields.get("defaults", {}), stop_at)
         _context.recorders[get_ident()] = self._graph
         try:
             with guarded(function), suppress(Reached):

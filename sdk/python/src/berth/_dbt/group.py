@@ -1,0 +1,170 @@
+"""Adds the tasks of a dbt project to the job that is being recorded."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from .._authoring.blocks import _graph
+from .._authoring.placeholders import Placeholder, Variable
+from .._decorators import group, task
+from .._errors import GraphError
+from .._spec import as_text
+from .._task import _env_name, secret_variable
+from . import runner
+
+if TYPE_CHECKING:
+    from typing import Unpack
+
+    from .._authoring.graph import Graph
+    from .._decorators import FunctionFields
+    from .._spec import StrPath
+
+_GROUP_FIELDS = ("after", "trigger_rule", "if_", "allow_failure")
+_CONNECTION_FIELDS = ("HOST", "PORT", "DATABASE", "USER", "PASSWORD", "SSLMODE", "URL")
+_NAME_MAX = 63
+_FULL_NAME_MAX = 96
+_MEMORY = "512Mi"
+_TEMPLATE = re.compile(r"(?<!\$)\$\{([^}]*)\}")
+_TEXT_STAND_IN = "12345"
+"""This is also valid where a profile expects a number, such as a port."""
+_STAND_INS = {
+    "integer": 1,
+    "float": 1.0,
+    "bool": False,
+    "date": "2000-01-01",
+    "timestamp": "2000-01-01 00:00:00+00:00",
+    "json": [],
+}
+
+
+def dbt(
+    project: StrPath = ".",
+    *,
+    name: str = "dbt",
+    select: str | None = None,
+    exclude: str | None = None,
+    selector: str | None = None,
+    target: str | None = None,
+    vars: Mapping[str, object] | None = None,
+    full_refresh: bool = False,
+    single_task: bool = False,
+    **fields: Unpack[FunctionFields],
+) -> Any:
+    """Adds a group with a task for each model, seed and snapshot of a dbt project, including its tests.
+
+        @berth.job
+        def nightly():
+            berth.dbt("analytics", select="tag:nightly", connections=["warehouse"])
+
+    `project` is relative to the uploaded directory. The arguments from `select` to `full_refresh` are those
+    of `dbt build`, and `single_task` runs that command as one task instead. `after`, `trigger_rule`, `if_`
+    and `allow_failure` apply to the group, and other fields to each task. The return value works with `>>`.
+    """
+    graph = _graph("dbt")
+    path = (graph.root / project).resolve()
+    if not path.is_relative_to(graph.root) or not (path / "dbt_project.yml").is_file():
+        raise GraphError(f"cannot find {Path(project, 'dbt_project.yml')} in the upload of {graph.root}")
+    directory = path.relative_to(graph.root).as_posix()
+    selection = {"select": select, "exclude": exclude, "selector": selector, "target": target}
+    given = {**selection, "vars": vars, "full_refresh": full_refresh}
+    options = {key: value for key, value in given.items() if value is not None and value is not False}
+    shared: dict[str, Any] = dict(fields)
+    if "memory" not in graph.defaults.get("resources", {}):
+        shared["resources"] = {"memory": _MEMORY, **shared.get("resources", {})}
+    if single_task:
+        return task(name, **shared)(runner.dbt_build)(directory, options)
+
+    for key, value in selection.items():
+        if value is not None and (type(value) is not str or _TEMPLATE.search(value)):
+            raise GraphError(
+                f"`{key}` decides which tasks the job has; pass a constant string, or set `single_task=True`"
+            )
+    tasks = _plan(path, _stand_in(options, graph), _environment(shared, graph))
+    graph_digest = runner.graph_digest(tasks)
+    group_fields = {key: shared.pop(key) for key in _GROUP_FIELDS if key in shared}
+
+    def add_tasks() -> None:
+        calls: dict[str, object] = {}
+        for key, planned in tasks.items():
+            after = [calls[upstream] for upstream in planned.after]
+            function = task(_task_name(planned.name, graph.scope.prefix), after=after, **shared)(
+                runner.dbt_build
+            )
+            calls[key] = function(directory, options, key, graph_digest, planned.checksum)
+
+    return group(name, **group_fields)(add_tasks)()
+
+
+def _task_name(name: str, prefix: str) -> str:
+    valid = re.sub("[^a-z0-9_-]", "_", name.lower()).lstrip("_-")
+    # The graph appends a number to a name that is taken.
+    limit = min(_NAME_MAX, _FULL_NAME_MAX - len(prefix)) - len("-99")
+    if 0 < len(valid) <= limit:
+        return valid
+    suffix = f"-{runner.digest(name)[:6]}"
+    return (valid[: max(0, limit - len(suffix))] + suffix).lstrip("-")
+
+
+def _plan(path: Path, options: Mapping[str, Any], environment: Mapping[str, str]) -> dict[str, runner.Task]:
+    with tempfile.TemporaryDirectory() as scratch:
+        reply = Path(scratch, "plan.json")
+        encoded = json.dumps(options, default=str)
+        command = [sys.executable, runner.__file__, str(path), encoded, str(reply)]
+        process = subprocess.run(command, env=environment, capture_output=True, text=True)
+        if process.returncode:
+            raise GraphError(f"cannot read the dbt project in {path}: {process.stderr.strip()}")
+        sys.stderr.write(process.stderr)
+        tasks = {key: runner.Task(**fields) for key, fields in json.loads(reply.read_text()).items()}
+    if not tasks:
+        raise GraphError(f"dbt selects nothing to build in {path}; check the selection with `dbt list`")
+    return tasks
+
+
+def _environment(fields: Mapping[str, Any], graph: Graph) -> dict[str, str]:
+    """Returns the tasks' variables with stand-ins for credentials, which parsing needs but does not use."""
+    connections = fields.get("connections", graph.defaults.get("connections", []))
+    if not isinstance(connections, Mapping):
+        connections = {name: f"{_env_name(name)}_" for name in _names(connections)}
+    credentials = [prefix + field for prefix in connections.values() for field in _CONNECTION_FIELDS]
+    credentials += map(secret_variable, _names(fields.get("secrets", [])))
+    declared = _stand_in({**graph.defaults.get("env", {}), **fields.get("env", {})}, graph)
+    return {
+        # The nodes do not have this machine's dbt settings.
+        **{name: value for name, value in os.environ.items() if not name.startswith("DBT_")},
+        **dict.fromkeys(credentials, _TEXT_STAND_IN),
+        **{name: as_text(value) for name, value in declared.items()},
+    }
+
+
+def _names(value: Any) -> list[str]:
+    return [value] if isinstance(value, str) else list(value)
+
+
+def _stand_in(value: Any, graph: Graph) -> Any:
+    """Replaces whatever is known only at run time with a constant, of the same type if that is known."""
+    if isinstance(value, Placeholder):
+        kind = value._kind.rstrip("?") if isinstance(value, Variable) and not value._path else "text"
+        return _STAND_INS.get(kind, _TEXT_STAND_IN)
+    if isinstance(value, Mapping):
+        return {key: _stand_in(item, graph) for key, item in value.items()}
+    if isinstance(value, (list, tuple)):
+        return [_stand_in(item, graph) for item in value]
+    if isinstance(value, str):
+        return _TEMPLATE.sub(lambda match: as_text(_stand_in_variable(match[1], graph)), value)
+    return value
+
+
+def _stand_in_variable(name: str, graph: Graph) -> object:
+    if name == "spec.dir":
+        return graph.root
+    if name.startswith("run.date"):
+        return _STAND_INS["date"]
+    return _stand_in(graph.params.get(name.removeprefix("params."), _TEXT_STAND_IN), graph)

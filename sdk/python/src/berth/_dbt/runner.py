@@ -1,0 +1,259 @@
+"""Divides a dbt project into tasks and runs them, through dbt's programmatic invocations (`dbtRunner`).
+
+dbt keeps global state, so recording a job runs this file as a script. It therefore has no relative imports.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+import signal
+import sys
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass, field
+from graphlib import TopologicalSorter
+from pathlib import Path
+from typing import Any
+
+_BUILT = ("model", "seed", "snapshot", "function")
+_TESTS = ("test", "unit_test")
+
+
+class DbtError(Exception):
+    """dbt has failed, or cannot do what the job describes."""
+
+
+@dataclass
+class Task:
+    """One `dbt build`. Its key is the ID of the node that it builds, or is made of those that it tests."""
+
+    name: str
+    nodes: list[str]
+    after: list[str] = field(default_factory=list)
+    checksum: str = ""
+
+
+def digest(value: object) -> str:
+    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:12]
+
+
+def graph_digest(tasks: Mapping[str, Task]) -> str:
+    return digest({key: task.after for key, task in tasks.items()})
+
+
+def plan(nodes: Mapping[str, Any], selected: set[str]) -> dict[str, Task]:
+    """Returns the tasks for the selected nodes of a manifest, in a stable topological order."""
+    parents = {key: set(node.depends_on_nodes) & nodes.keys() for key, node in nodes.items()}
+    ancestors: dict[str, set[str]] = {}
+    for key in TopologicalSorter(parents).static_order():
+        if nodes[key].resource_type not in _TESTS:
+            ancestors[key] = parents[key].union(*(ancestors[parent] for parent in parents[key]))
+
+    built = {key for key in selected if nodes[key].resource_type in _BUILT}
+    tasks = {key: Task(_name(key), [key]) for key in built}
+    tested: dict[str, set[str]] = {}
+    for test in sorted(key for key in selected if nodes[key].resource_type in _TESTS):
+        inputs = parents[test]
+        if last := next((key for key in inputs & built if inputs - {key} <= ancestors[key]), None):
+            tasks[last].nodes.append(test)
+        # `dbt build` runs a unit test only together with its model.
+        elif nodes[test].resource_type == "test":
+            key = " ".join(["test", *sorted(inputs)])
+            name = "-".join(["test", *sorted(map(_name, inputs))])
+            tasks.setdefault(key, Task(name, [])).nodes.append(test)
+            tested[key] = inputs
+    for key in built:
+        if _is_ephemeral(nodes[key]) and tasks[key].nodes == [key]:
+            del tasks[key]
+
+    # For each node, these are the tasks that its readers wait for, and a digest of its code.
+    awaited: dict[str, set[str]] = {}
+    code: dict[str, str] = {}
+    for key in ancestors:
+        awaited[key] = (
+            {key} if key in tasks else {task for parent in parents[key] for task in awaited[parent]}
+        )
+        inlined = sorted(code[parent] for parent in parents[key] if _is_ephemeral(nodes[parent]))
+        code[key] = digest([_code(nodes[key]), inlined])
+    for key, task in tasks.items():
+        after = {task for parent in tested.get(key, parents.get(key, ())) for task in awaited[parent]}
+        # As in `dbt build`, a test blocks the nodes that are downstream of all of its parents.
+        blocking = [
+            test
+            for test, inputs in tested.items()
+            if inputs and key in built and inputs <= ancestors[key]
+            if not any(inputs <= ancestors[upstream] for upstream in after)
+        ]
+        task.after = sorted([*after, *blocking])
+        task.checksum = digest({node: code.get(node) or _code(nodes[node]) for node in task.nodes})
+    order = TopologicalSorter({key: tasks[key].after for key in sorted(tasks)}).static_order()
+    return {key: tasks[key] for key in order}
+
+
+def _name(unique_id: str) -> str:
+    """Removes the resource type and the package."""
+    return unique_id.split(".", 2)[2]
+
+
+def _code(node: Any) -> str:
+    return str(node.checksum.checksum if node.resource_type == "seed" else getattr(node, "raw_code", ""))
+
+
+def _is_ephemeral(node: Any) -> bool:
+    return bool(node.resource_type == "model" and node.config.materialized == "ephemeral")
+
+
+def _selector(node: Any) -> str:
+    """dbt cannot select by ID, and a qualified name alone also matches a directory of that name."""
+    criteria = {
+        "fqn": ".".join(node.fqn),
+        "file": Path(node.original_file_path).name,
+        "package": node.package_name,
+        "resource_type": str(node.resource_type),
+    }
+    # Selectors have no escapes, so a wildcard stands for each special character.
+    return ",".join(f"{method}:" + re.sub(r"[\s,+*\[\]]", "?", value) for method, value in criteria.items())
+
+
+class _Project:
+    """The parsed project in the working directory."""
+
+    def __init__(self, options: Mapping[str, Any], scratch: str) -> None:
+        self._flags = ["--target-path", scratch, "--log-path", scratch, "--log-level-file", "none"]
+        self._flags += ["--no-write-json", "--no-use-colors", *_flags(options, ["target"])]
+        self._flags += ["--vars", json.dumps(options.get("vars", {}), default=str, ensure_ascii=False)]
+        self._build_flags = ["--full-refresh"] if options.get("full_refresh") else []
+        self._events: set[str] = set()
+        self.selection = _flags(options, ["select", "exclude", "selector"])
+        self._manifest: Any = None
+        self._manifest = self._invoke("parse", "--quiet").result
+        self.nodes: dict[str, Any] = {}
+        for kind in ("nodes", "sources", "unit_tests", "functions", "metrics", "semantic_models"):
+            self.nodes.update(getattr(self._manifest, kind, {}))
+
+    def _invoke(self, *arguments: str) -> Any:
+        from dbt.cli.main import dbtRunner
+
+        runner = dbtRunner(self._manifest, [lambda event: self._events.add(event.info.name)])
+        outcome = runner.invoke([*arguments, *self._flags])
+        if isinstance(outcome.exception, Exception):
+            raise DbtError(f"cannot run `dbt {arguments[0]}`: {outcome.exception}")
+        if outcome.exception:
+            raise outcome.exception
+        return outcome
+
+    def plan(self) -> dict[str, Task]:
+        output = ["--output", "json", "--output-keys", "unique_id", "--log-level", "none"]
+        lines = self._invoke("list", *self.selection, *output).result
+        if self._events & {"NoNodesForSelectionCriteria", "SelectorReportInvalidSelector"}:
+            print(f"warning: a part of `{' '.join(self.selection)}` matches no dbt node", file=sys.stderr)
+        listed = {json.loads(line)["unique_id"] for line in lines} & self.nodes.keys()
+        # Unlike `dbt list`, `dbt build` ignores empty files.
+        return plan(self.nodes, {key for key in listed if not getattr(self.nodes[key], "empty", False)})
+
+    def build(self, selection: Sequence[str]) -> set[str]:
+        """Returns the IDs of the nodes that have run, without hooks."""
+        arguments = ["build", *selection, *self._build_flags]
+        try:
+            outcome = self._invoke(*arguments)
+        except DbtError:
+            if "SchemaCreation" not in self._events or self._events & {"LogHookStartLine", "NodeStart"}:
+                raise
+            # In PostgreSQL, one of two concurrent `CREATE SCHEMA IF NOT EXISTS` statements fails.
+            print("Starting dbt again, because another task may have created the schema at the same time.")
+            outcome = self._invoke(*arguments)
+        results = outcome.result.results
+        if not outcome.success:
+            failed = (one for one in results if one.status not in ("success", "pass", "warn", "skipped"))
+            messages = (f"{one.node.name}: {' '.join(str(one.message).split())}" for one in failed)
+            raise DbtError("; ".join(messages) or "`dbt build` has failed")
+        return {one.node.unique_id for one in results if one.node.resource_type != "operation"}
+
+    def duckdb_file(self) -> Path | None:
+        from dbt.adapters.factory import get_adapter_by_type
+
+        if self._manifest.metadata.adapter_type != "duckdb":
+            return None
+        path = get_adapter_by_type("duckdb").config.credentials.path
+        # `:memory:`, `md:` and URLs are not files.
+        return None if re.match(r"\w*:", path) else Path(path).expanduser().resolve()
+
+
+def _flags(options: Mapping[str, Any], names: Iterable[str]) -> list[str]:
+    return [word for name in names if options.get(name) for word in (f"--{name}", options[name])]
+
+
+@contextmanager
+def _open(directory: str, options: Mapping[str, Any]) -> Iterator[_Project]:
+    os.chdir(directory)
+    os.environ.setdefault("DBT_PROFILES_DIR", os.getcwd())
+    # Otherwise every task would report itself as a new user, and leave that ID in the project.
+    os.environ.setdefault("DBT_SEND_ANONYMOUS_USAGE_STATS", "false")
+    with tempfile.TemporaryDirectory() as scratch:
+        yield _Project(options, scratch)
+
+
+def _lock(database: Path) -> None:
+    """Only one process can open a DuckDB file. The adapter may keep it open, so the lock lasts until exit."""
+    import fcntl
+
+    descriptor = os.open(f"{database}.lock", os.O_RDWR | os.O_CREAT, 0o666)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        print(f"Waiting for another task to close {database}.")
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+
+
+def dbt_build(
+    directory: str, options: dict[str, Any], key: str = "", graph: str = "", checksum: str = ""
+) -> None:
+    """The task function. It runs one task of the plan or, without `key`, the whole selection.
+
+    `checksum` is only for the servers, which let no retry keep the result of a task whose call has changed.
+    """
+    upload = Path.cwd()
+    # dbt cancels its running queries on `KeyboardInterrupt`, but not on `berth.Stopped`.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with _open(directory, options) as project:
+        selection = project.selection
+        expected: set[str] = set()
+        if key:
+            tasks = project.plan()
+            if graph_digest(tasks) != graph:
+                raise DbtError(
+                    "cannot run the task: dbt finds other models or dependencies than when the job was "
+                    "applied; upload all of the project's files, or set `single_task=True` if its graph "
+                    "depends on the run"
+                )
+            nodes = [project.nodes[node] for node in tasks[key].nodes]
+            selection = ["--indirect-selection", "empty", "--select", *map(_selector, nodes)]
+            expected = {node.unique_id for node in nodes if not _is_ephemeral(node)}
+        if database := project.duckdb_file():
+            if key and database.is_relative_to(upload):
+                raise DbtError(
+                    f"cannot share {database.relative_to(upload)}: each task has its own copy of the "
+                    "project; set the profile's `path` to a file on a volume or in `${run.dir}`"
+                )
+            _lock(database)
+        finished = project.build(selection)
+        if not finished or expected - finished:
+            raise DbtError(f"dbt has not run {', '.join(sorted(expected - finished)) or 'any node'}")
+
+
+def _write_plan(directory: str, options: str, reply: str) -> None:
+    try:
+        with _open(directory, json.loads(options)) as project:
+            Path(reply).write_text(json.dumps(project.plan(), default=asdict))
+    except DbtError as error:
+        sys.exit(str(error))
+    except ModuleNotFoundError as error:
+        sys.exit(f"{error}; add dbt's adapter to the project's dependencies, and install them")
+
+
+if __name__ == "__main__":
+    _write_plan(*sys.argv[1:])
