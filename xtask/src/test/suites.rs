@@ -341,7 +341,7 @@ pub(super) const SUITES: &[Suite] = &[
         steps: &[
             tests("python environments", 2, &[Uv], "exec", &["python::"]),
             tests("python job files", 1, &[Uv], "cluster", &["cli::interpreter::"]),
-            custom("python", 6, &[Python, Uv], python::test_sdk),
+            custom("python", 9, &[Python, Uv, Postgres], python::test_sdk),
         ],
     },
     Suite {
