@@ -93,7 +93,10 @@ class RunFailed(Error):
         from ._views import format_reason
 
         failed = (step for step in run.view.steps if step.HasField("first_failure"))
-        steps = "".join(f"\n  {step.name}: {format_reason(step.first_failure)}" for step in failed)
+        steps = "".join(
+            f"\n  {step.name}: {format_reason(step.first_failure)}{step.note and ': '}{step.note}"
+            for step in failed
+        )
         super().__init__(f"run {run.id} of {run.tenant}/{run.job}: {run.reason}{steps}", "E601")
         self.run = run
 

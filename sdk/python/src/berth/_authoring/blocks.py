@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from .. import _context
 from .._errors import GraphError
-from .placeholders import Condition, link
+from .placeholders import link
 
 if TYPE_CHECKING:
     from typing import Unpack
@@ -37,7 +37,8 @@ def if_(condition: object) -> Iterator[None]:
     with berth.if_((count() > 1000) & ~dry_run):
         bulk_load()
     """
-    graph, test = _graph("if_"), Condition.of(condition)
+    graph = _graph("if_")
+    test = graph.condition(condition)
     with graph.within(conditions=(*graph.scope.conditions, test._text)):
         yield
     graph.last_if = (graph.scope, len(graph.nodes), test)
@@ -49,7 +50,11 @@ def else_() -> Iterator[None]:
     graph = _graph("else_")
     if not graph.last_if or graph.last_if[:2] != (graph.scope, len(graph.nodes)):
         raise GraphError("`berth.else_` must directly follow a `berth.if_` block")
-    with if_(~graph.last_if[2]):
+    test = graph.last_if[2]
+    opposite = (~test)._text
+    if written := graph.written.get(test._text):
+        graph.written[opposite] = f"not ({written})"
+    with if_(opposite):
         yield
     graph.last_if = None
 

@@ -17,10 +17,11 @@ from .._decorators import BranchFunction, GroupFunction, _Decorated, default_nam
 from .._errors import GraphError
 from .call import Call
 from .placeholders import Condition, Handle, Item, Placeholder, Result, Step, Value, Variable, nodes_of
-from .source import find_try
+from .source import find_condition, find_try
 
 _TASK_IN_TEMPLATE = re.compile(r"(?<!\$)\$\{tasks\.([\w.-]+)")
 _TASK_IN_CONDITION = re.compile(r"""\btasks(?:\.|\[['"])([\w.-]+)""")
+_CEL_BYTES_MAX = 1024
 _SIMPLE_ITEM = re.compile(r"[\w./:=@+-]{1,200}")
 
 
@@ -151,6 +152,8 @@ class Graph:
         self.last_if: tuple[Scope, int, Condition] | None = None
         """The scope, the number of nodes and the condition at the end of the last `if_` block."""
         self._stop_at = stop_at
+        self.written: dict[str, str] = {}
+        """The Python source of conditions, by their CEL."""
         self._recording_frame = sys._getframe(1)
         self._calls_in_try: list[str] = []
 
@@ -161,6 +164,22 @@ class Graph:
             yield
         finally:
             self.scope = outer
+
+    def condition(self, value: object) -> Condition:
+        """Converts the argument of an `if_`, and remembers how its caller wrote it."""
+        test = Condition.of(value)
+        if isinstance(value, Placeholder) and not _context.call and (written := find_condition()):
+            self.written[test._text] = written
+        return test
+
+    def expression(self, conditions: Sequence[str]) -> str:
+        """Joins conditions into a task's `if`. A comment has their source, for people (ADR 158)."""
+        pattern = "{}" if len(conditions) == 1 else "({})"
+        text = " && ".join(map(pattern.format, conditions))
+        written = " and ".join(pattern.format(self.written.get(part, part)) for part in conditions)
+        commented = f"{text} // python: {written}"
+        is_valid = len(commented.encode()) <= _CEL_BYTES_MAX and written.isprintable() and "${" not in written
+        return commented if is_valid and self.written.keys() & conditions else text
 
     def find(self, name: str, scope: Scope) -> Node | None:
         """Resolves a name as the servers do: in the scope, or else in the nearest one around it."""
@@ -223,7 +242,7 @@ class Graph:
             else:
                 raise GraphError(f"`{name}` cannot run after `{entry}`, which the job has not called yet")
         if "if_" in fields:
-            node.conditions.append(Condition.of(fields.pop("if_"))._text)
+            node.conditions.append(self.condition(fields.pop("if_"))._text)
         if "files" in fields:
             fields["files"] = {path: _file(node, content) for path, content in fields["files"].items()}
         node.fields = to_templates(fields, node)
@@ -276,6 +295,7 @@ class Graph:
         key = Result(branch)._derive("branch", enabled)
         for choice in choices:
             choice.conditions.append(f"'{choice.name}' in tasks['{branch.name}'].values.{key}")
+            self.written[choice.conditions[-1]] = f"{branch.name}() chooses {choice.name}"
 
 
 def with_item(

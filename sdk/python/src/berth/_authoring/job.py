@@ -98,10 +98,8 @@ class FunctionJob(Job):
         entry = {"name": node.name.removeprefix(prefix), **node.fields}
         if node.after:
             entry["after"] = list(dict.fromkeys(other.name.removeprefix(prefix) for other in node.after))
-        if conditions := node.conditions:
-            entry["if"] = (
-                conditions[0] if len(conditions) == 1 else " && ".join(map("({})".format, conditions))
-            )
+        if node.conditions:
+            entry["if"] = self._graph.expression(node.conditions)
         if node.members:
             entry["tasks"] = [self._entry(member) for member in node.members]
         if node.call:

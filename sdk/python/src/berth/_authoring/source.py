@@ -1,6 +1,7 @@
 """Finds code that means something else in a job function, which runs only when its job is applied.
 
-Both checks read the syntax trees of the project's files, and execute nothing.
+The checks read the syntax trees of the project's files, and execute nothing. Those trees also give the text
+of conditions.
 """
 
 from __future__ import annotations
@@ -214,6 +215,29 @@ def find_try(outermost: FrameType) -> str | None:
             return f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}"
         frame = frame.f_back
     return None
+
+
+def find_condition() -> str | None:
+    """Returns the argument of the `if_` on the line that called the SDK, if there is exactly one."""
+    for frame, line in walk_stack(sys._getframe()):
+        if frame.f_globals.get("__name__", "").partition(".")[0] not in ("berth", "contextlib"):
+            conditions = _conditions(_tree(frame.f_code.co_filename))
+            found = [text for lines, text in conditions if line in lines]
+            return found[0] if len(found) == 1 else None
+    return None
+
+
+@functools.lru_cache(maxsize=64)
+def _conditions(tree: ast.Module | None) -> list[tuple[range, str]]:
+    found = []
+    for node in ast.walk(tree) if tree else ():
+        if isinstance(node, ast.Call):
+            values = [keyword.value for keyword in node.keywords if keyword.arg == "if_"]
+            if getattr(node.func, "attr", getattr(node.func, "id", None)) == "if_":
+                values += node.args
+            lines = range(node.lineno, (node.end_lineno or 0) + 1)
+            found += [(lines, ast.unparse(value)) for value in values]
+    return found
 
 
 @functools.lru_cache(maxsize=64)

@@ -110,6 +110,10 @@ def _run(root: str, task_dir: str) -> None:
     # Inline results are part of the servers' state, so the tasks of an array share 16 MiB.
     inline_max = max(256, min(16 << 10, (16 << 20) // int(os.environ["BERTH_TASK_COUNT"])))
     lines = [RESULT + files.store(result, inline_max)]
+    if lines[0].startswith(f"{RESULT}<"):
+        from .preview import preview_lines
+
+        lines += preview_lines(result, int(os.environ["BERTH_TASK_COUNT"]))
     if "derived" in call:
         from .derived import output_lines
 

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import atexit
+import json
 import os
 import signal
+import socket
 import sys
+from contextlib import suppress
 from traceback import TracebackException, walk_tb
 
 from .. import _context
@@ -15,6 +18,8 @@ from . import SKIP_EXIT_CODE
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 _CAUSES_MAX = 8
+_NOTE_CHARS_MAX = 1200
+"""As JSON, this many characters always fit into a datagram of the progress socket."""
 _NOT_UPLOADED = (
     "is not among the uploaded files. If Git ignores it, add it to .berthignore with `!`. "
     "If another task writes it, use `${run.dir}`, because each task has its own copy of the project."
@@ -25,9 +30,11 @@ def report(error: BaseException, root: str) -> int:
     """Returns the task's exit code."""
     if isinstance(error, Skip):
         print(f"skipped: {error}" if error.args else "skipped", file=sys.stderr)
+        _set_note(str(error))
         return SKIP_EXIT_CODE
     if isinstance(error, CodecError):
-        print(f"cannot pass a value between tasks: {error}", file=sys.stderr)
+        print(message := f"cannot pass a value between tasks: {error}", file=sys.stderr)
+        _set_note(message)
         return 1
     print_traceback(error, root)
     if isinstance(error, Stopped):
@@ -36,9 +43,27 @@ def report(error: BaseException, root: str) -> int:
         sys.stdout.flush()
         signal.signal(error.signal_number, signal.SIG_DFL)
         signal.raise_signal(error.signal_number)
+    _set_note(_summarize(error))
     if hint := _explain_missing(error, root):
         print(hint, file=sys.stderr)
     return 1
+
+
+def _summarize(error: BaseException) -> str:
+    # Unlike `str`, this survives a `__str__` that raises.
+    message = str(TracebackException(type(error), error, None)).strip()
+    return f"{type(error).__name__}: {message}" if message else type(error).__name__
+
+
+def _set_note(text: str) -> None:
+    """Sets the attempt's progress note, which lists and notifications show with its result (ADR 158)."""
+    if len(text) > _NOTE_CHARS_MAX:
+        # The node masks the note and then shortens it. It would not recognize half of a token.
+        text = text[:_NOTE_CHARS_MAX].rpartition(" ")[0] + " ..."
+    datagram = json.dumps({"note": text}, ensure_ascii=False).encode(errors="replace")
+    # The log has the same text, so a failure here must not replace the task's own.
+    with suppress(KeyError, OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+        sender.sendto(datagram, os.environ["BERTH_SOCK"])
 
 
 def _explain_missing(error: BaseException | None, root: str) -> str | None:
