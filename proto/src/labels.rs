@@ -22,6 +22,11 @@ pub fn reason(reason: Option<&EndReason>) -> String {
     }
 }
 
+/// Returns a task's `if` as its author wrote it. The Python SDK appends that to the CEL as a comment.
+pub fn condition(text: &str) -> &str {
+    text.rsplit_once(" // python: ").map_or(text, |(_, written)| written)
+}
+
 /// Returns the end reason without details, such as `failed`.
 pub fn reason_kind(reason: &EndReason) -> &'static str {
     crate::convert::reason::from_proto(reason.clone()).map_or("unknown", |reason| reason.as_str())

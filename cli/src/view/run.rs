@@ -8,8 +8,8 @@ use crate::output::{labels, units};
 use crate::view::task::{FailedTask, failure};
 
 pub(crate) fn list(runs: &[RunView], now_ms: u64) -> String {
-    let mut table =
-        Table::new(["RUN", "JOB", "STATE", "TASKS", "LOGICAL DATE", "CREATED", "TOOK"]).colored(2, color);
+    let mut table = Table::new(["RUN", "JOB", "STATE", "TASKS", "LOGICAL DATE", "CREATED", "TOOK", "WHY"])
+        .colored(2, color);
     for run in runs {
         table.row([
             labels::short_id(&run.id).to_owned(),
@@ -22,6 +22,7 @@ pub(crate) fn list(runs: &[RunView], now_ms: u64) -> String {
             units::timestamp(run.logical_date_ms),
             units::relative(now_ms, run.created_ms),
             elapsed(run, now_ms),
+            run.failure.clone(),
         ]);
     }
     table.render()

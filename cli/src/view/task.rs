@@ -122,7 +122,7 @@ pub(crate) fn tasks(tasks: &[TaskView], now_ms: u64) -> String {
         let why =
             [disconnection, wait, reason].into_iter().find(|text| !text.is_empty() && text != "succeeded");
         let why = match why {
-            Some(why) if !progress_line.is_empty() => Some(format!("{why}, at {progress_line}")),
+            Some(why) if !progress_line.is_empty() => Some(format!("{why}: {progress_line}")),
             why => why.or(Some(progress_line).filter(|progress_line| !progress_line.is_empty())),
         };
         table.row([

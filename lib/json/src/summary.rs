@@ -97,11 +97,50 @@ fn upstream_tasks(spec: &JobSpec, task: &TaskSpec) -> Vec<usize> {
     found
 }
 
-fn summarize_spec(spec: JobSpec) -> SpecSummary {
-    let tasks = spec.tasks.iter().filter(|task| !is_boundary(task)).map(|task| spec_summary::Task {
+fn kind_of(program: &task_spec::Program) -> &'static str {
+    use task_spec::Program;
+    match program {
+        Program::Exec(_) => "exec",
+        Program::Docker(_) => "docker",
+        Program::Fake(_) => "fake",
+        Program::Transfer(_) => "transfer",
+        Program::Wait(_) => "wait",
+        Program::Remote(_) => "remote",
+        Program::Sql(_) => "sql",
+        Program::Approval(_) => "approval",
+        Program::Job(_) => "job",
+        Program::Python(_) => "python",
+        Program::DelayMs(_) => "delay",
+        Program::WaitForRun(_) => "wait_for_run",
+        Program::GroupEntry(_) | Program::GroupExit(_) => "group",
+    }
+}
+
+fn summarize_task(spec: &JobSpec, task: &TaskSpec) -> spec_summary::Task {
+    use task_spec::Count;
+    let unless = |text: &str, default: &str| if text == default { String::new() } else { text.to_owned() };
+    spec_summary::Task {
         name: task.name.clone(),
-        after: upstream_tasks(&spec, task).into_iter().map(|at| spec.tasks[at].name.clone()).collect(),
-    });
+        after: upstream_tasks(spec, task).into_iter().map(|at| spec.tasks[at].name.clone()).collect(),
+        kind: task.program.as_ref().map_or("unknown", kind_of).to_owned(),
+        condition: labels::condition(&task.condition).to_owned(),
+        trigger_rule: unless(&task.trigger_rule, "all_success"),
+        handler: unless(&task.role, "tasks"),
+        array: !matches!(task.count, None | Some(Count::Single(_))),
+        size: match &task.count {
+            Some(Count::Fixed(size)) => Some(*size),
+            Some(Count::Each(each)) => u32::try_from(each.values.len()).ok(),
+            None | Some(Count::Single(_) | Count::LengthOf(_) | Count::CountParam(_)) => None,
+        },
+    }
+}
+
+fn summarize_spec(spec: JobSpec) -> SpecSummary {
+    let tasks = spec.tasks.iter().filter(|task| !is_boundary(task)).map(|task| summarize_task(&spec, task));
+    let entries =
+        spec.tasks.iter().filter(|task| matches!(task.program, Some(task_spec::Program::GroupEntry(_))));
+    let groups = entries.map(|entry| summarize_task(&spec, entry)).collect();
+    let upload = spec.upload.clone();
     let params = spec.params.iter().map(|param| spec_summary::Param {
         name: param.name.clone(),
         kind: param.kind,
@@ -112,5 +151,5 @@ fn summarize_spec(spec: JobSpec) -> SpecSummary {
     let tasks = tasks.collect();
     let params = params.collect();
     let yaml = job_spec::from_proto(spec).ok().map(|spec| berth_spec::to_yaml(&spec));
-    SpecSummary { yaml, tasks, params }
+    SpecSummary { yaml, tasks, params, groups, upload }
 }

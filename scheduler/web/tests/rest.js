@@ -80,7 +80,7 @@ describe("REST", () => {
     await cluster.rest("PUT", "calendars/acme/acme");
     await cluster.submit("acme/acme", { kind: "Service", fake: {}, replicas: 0 }, {});
     for (const { path, content } of operations.filter(
-      ({ verb, path }) => verb === "get" && !/logs|notifications\/|\/metrics$/.test(path),
+      ({ verb, path }) => verb === "get" && !/^blobs|logs|notifications\/|\/metrics$/.test(path),
     )) {
       assertConforms(await cluster.rest("GET", path), content["application/json"].schema, path);
     }

@@ -158,11 +158,12 @@ fn lists_runs_with_state() {
     let mut finished = sample_run();
     finished.state = RunState::Ended.into();
     finished.reason = exit(1);
+    finished.failure = "count: KeyError: 'CHF' (exit code 1)".into();
     finished.ended_ms = Some(NOW - 1_000);
     insta::assert_snapshot!(list(&[sample_run(), finished], NOW), @r"
-    RUN           JOB             STATE    TASKS  LOGICAL DATE          CREATED  TOOK
+    RUN           JOB             STATE    TASKS  LOGICAL DATE          CREATED  TOOK   WHY
     3kd9f2m7q0xw  acme/wordcount  running  4/10   2026-07-31T12:02:54Z  1m ago   1m05s
-    3kd9f2m7q0xw  acme/wordcount  failed   4/10   2026-07-31T12:02:54Z  1m ago   1m04s
+    3kd9f2m7q0xw  acme/wordcount  failed   4/10   2026-07-31T12:02:54Z  1m ago   1m04s  count: KeyError: 'CHF' (exit code 1)
     ");
 }
 

@@ -4,7 +4,7 @@ use berth_proto::v1;
 use berth_state::State;
 use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
 use berth_types::job_spec::{Count, UpstreamResult, scopes_of};
-use berth_types::model::{Outputs, RunCause, RunState, RunSummary, Step, StepState};
+use berth_types::model::{Outputs, RunCause, RunState, RunSummary, Step, StepState, TaskState};
 use berth_types::name::pluralize;
 use berth_types::reason::{EndReason, SkipReason};
 
@@ -16,6 +16,8 @@ use crate::api::runs::list::FoundRun;
 const BLOCKED_JOBS_MAX: usize = 20;
 /// Maximum length of the list of files in a step's warning, in bytes.
 const LEFT_BEHIND_BYTES_MAX: usize = 256;
+/// Maximum number of an array's tasks that are searched for the note of its failure. Lists do this for each run.
+const FAILURE_SCAN_MAX: u32 = 1_000;
 
 /// Renders a run without its steps.
 pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
@@ -39,6 +41,7 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         version: run.version,
         state: run_state.into(),
         reason: end.map(reason::to_proto),
+        failure: steps().find_map(|step| describe_failure(state, step)).unwrap_or_default(),
         cancelled_by,
         cause: cause(run.cause).to_owned(),
         root_cause: run.cause.root().as_str().to_owned(),
@@ -71,6 +74,33 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         }),
         ..Default::default()
     })
+}
+
+/// Says why a step fails its run. Returns `None` if it does not, or if the cause lies elsewhere.
+fn describe_failure(state: &State, step: &Step) -> Option<String> {
+    let reason = step.first_failure.as_ref().filter(|reason| reason.is_failure())?;
+    let is_consequence = matches!(reason, EndReason::UpstreamFailed | EndReason::Cancelled(_));
+    if step.state != StepState::Failed || is_consequence || state.is_tolerated(step) {
+        return None;
+    }
+    let name = &state.task_spec(step).name;
+    Some(match (reason, last_note(state, step)) {
+        (EndReason::FailedExit(code), Some(note)) => format!("{name}: {note} (exit code {code})"),
+        _ => format!("{name}: {reason}"),
+    })
+}
+
+/// Returns the last progress note of a step's only task, or of the first task of an array that exited as the step did.
+fn last_note<'a>(state: &'a State, step: &Step) -> Option<&'a str> {
+    if step.size == 1 {
+        return state.last_note(step);
+    }
+    let failure = step.first_failure.as_ref().filter(|reason| matches!(reason, EndReason::FailedExit(_)))?;
+    let task = (0..step.opened.min(FAILURE_SCAN_MAX))
+        .filter_map(|index| state.tables().tasks().get(step.task(index)))
+        .find(|task| matches!(&task.state, TaskState::Ended(reason) if reason == failure))?;
+    let progress = state.tables().progress().get(&task.latest_attempt()?)?;
+    Some(&*progress.note).filter(|note| !note.is_empty())
 }
 
 pub(in crate::api) fn run_with_steps(state: &State, handle: RunHandle) -> v1::RunView {
@@ -186,7 +216,7 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
             note: mark.note.clone(),
             at_ms: mark.at.0,
         }),
-        note: state.last_note(step).filter(|_| step.is_ended()).unwrap_or_default().to_owned(),
+        note: last_note(state, step).filter(|_| step.is_ended()).unwrap_or_default().to_owned(),
         warning: left_behind(state, step).unwrap_or_default(),
     }
 }
@@ -245,7 +275,9 @@ fn skip_cause(state: &State, step: &Step, reason: SkipReason) -> String {
     }
     let spec = state.task_spec(step);
     match (reason, &spec.flow.condition) {
-        (SkipReason::Condition, Some(condition)) => format!("`{}` is false", condition.text()),
+        (SkipReason::Condition, Some(condition)) => {
+            format!("`{}` is false", berth_proto::labels::condition(condition.text()))
+        }
         (SkipReason::Upstream, _) => format!("`trigger_rule: {}` is not met", spec.trigger.as_str()),
         (SkipReason::ExitCode, _) => "exited with one of its `skip_exit_codes`".to_owned(),
         (SkipReason::NotApproved, _) => "an approval before it was not granted".to_owned(),

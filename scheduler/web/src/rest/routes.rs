@@ -53,6 +53,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::GET, "/v1/jobs/{tenant}/{job}/instances", "Jobs/ListInstances"),
     route(Method::POST, "/v1/jobs/{tenant}/{job}/stop", "Jobs/Stop"),
     route(Method::PUT, "/v1/jobs/{tenant}/{job}/pause", "Jobs/Pause"),
+    route(Method::GET, "/v1/blobs/{tenant}/{digest}", "Blobs/Read"),
     route(Method::GET, "/v1/services", "Services/List"),
     route(Method::GET, "/v1/services/{tenant}/{name}", "Services/Get"),
     route(Method::GET, "/v1/services/{tenant}/{name}/usage", "History/GetServiceUsage"),
