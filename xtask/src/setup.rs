@@ -192,7 +192,12 @@ impl Environment {
             Solr => ("BERTH_TEST_SOLR", search::solr(host)?),
             OidcProvider => ("BERTH_TEST_OIDC_PROVIDER", oidc_provider(host)?),
             Chromium => {
-                host.require(&[("chromium", "chromium"), ("npm", "npm"), ("openssl", "openssl")])?;
+                host.require(&[
+                    ("chromium", "chromium"),
+                    ("npm", "npm"),
+                    ("openssl", "openssl"),
+                    ("python3", "python3"),
+                ])?;
                 ("BERTH_TEST_CHROMIUM", find("chromium").context("cannot find chromium")?)
             }
         };

@@ -90,7 +90,10 @@ describe("history", () => {
   });
 
   it("prints and accepts the same names in the CLI", async () => {
-    assert.match(await cluster.output(`run show ${failed} --tasks`), /started by +olivia[^]*clean\[us\/east\] +failed/);
+    assert.match(
+      await cluster.output(`run show ${failed} --tasks`),
+      /started by +olivia[\s\S]*clean\[us\/east\] +failed/,
+    );
     for (const [name, value] of Object.entries({ "us/east": "us/east", 0: "0", 1: "de" }))
       assert.equal(await cluster.output(`logs ${failed} --task clean[${name}]`), `cleaning ${value}\n`);
     await assert.rejects(cluster.output(`why ${failed}/clean[us/west]`), /task clean\[us\/west\] not found/);

@@ -123,7 +123,7 @@ describe("a cluster with three nodes", () => {
     await page.reload();
     await Promise.all([waitForText(log, "8765"), waitForText(page, /^1 line/)]);
     const [download] = await Promise.all([page.waitForEvent("download"), clickButton(page, "Download")]);
-    assert.match(fs.readFileSync(await download.path(), "utf8"), /^1\n2\n[^]*\n9000\nlast\n$/);
+    assert.match(fs.readFileSync(await download.path(), "utf8"), /^1\n2\n[\s\S]*\n9000\nlast\n$/);
   });
 
   it("shows an error on stdout as the cause, and opens a long log at a line", async () => {

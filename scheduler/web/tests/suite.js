@@ -9,6 +9,8 @@ import "./templates.js";
 import "./sso.js";
 import "./lineage.js";
 import "./control.js";
+import "./graph.js";
+import "./python.js";
 import "./services.js";
 import "./scale.js";
 import "./failover.js";

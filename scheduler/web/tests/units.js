@@ -4,6 +4,8 @@ import { describe, it } from "node:test";
 import { windowAt } from "../ui/pages/lineage/axis.js";
 import { bands } from "../ui/pages/lineage/merge.js";
 import { diff } from "../ui/components/diff.js";
+import { itemsOf, layOut } from "../ui/components/graph/layout.js";
+import { highlight } from "../ui/components/highlight.js";
 import { LogLines } from "../ui/components/log-lines.js";
 import { parseStyles, toPlainText } from "../ui/components/terminal.js";
 
@@ -21,6 +23,52 @@ describe("modules that need no browser", () => {
     for (const stream of ["stderr", "stdout"]) log.add({ stream, offset: 0, text: "a\n", written_ms: 1 });
     assert.equal(log.lines[1].stream, "stderr");
   });
+
+  it("gives the lines of a record or traceback its level", () => {
+    const lines = [
+      ["INFO flows.py:3 no ERROR here", "info"],
+      ["2026-01-01 10:00:00 [WARN] slow", "warning"],
+      ["  continued", "warning"],
+      ['{"level": "debug"}', "debug"],
+      ["Traceback (most recent call last):", "error"],
+      ["    log(INFO)", "error"],
+      ["KeyError: 'CHF'", "error"],
+      ["plain", undefined],
+    ];
+    const log = new LogLines();
+    for (const text of lines.map(([text]) => text).join("\n")) log.add({ stream: "stderr", offset: 0, text });
+    assert.deepEqual(
+      log.lines.map(({ text, level }) => [text, level]),
+      lines,
+    );
+  });
+
+  it("highlights source without changing its text", () => {
+    const source = ['x = """<span class="a">', "&lt;</span> 'b'", '"""', "", "y = 1 < 2 & 3"];
+    const lines = highlight("a.py", source.join("\r\n"));
+    assert.deepEqual(
+      lines.map((tokens) => tokens.map(({ text }) => text).join("")),
+      source,
+    );
+    assert.equal(lines[1][0].scope, "hljs-string");
+  });
+
+  for (const [shape, upstream] of Object.entries({
+    chain: (at) => [at - 1, 0],
+    fan: (at) => (at < 499 ? [0] : [...Array(499).keys()]),
+    tangle: (at) => [7919 % at, 104729 % at, at - 40],
+  })) {
+    it(`lays out a ${shape} of 500 tasks with every edge pointing right, and no overlap`, () => {
+      const name = (at) => (at ? `t${at}` : "constructor");
+      const after = (at) => [...new Set(upstream(at))].filter((other) => other >= 0 && other < at).map(name);
+      const tasks = Array.from({ length: 500 }, (_, at) => ({ name: name(at), after: after(at) }));
+      const { boxes, edges } = layOut(itemsOf({ tasks, groups: [] }), new Set());
+      assert.equal(edges.length, tasks.flatMap((task) => task.after).length);
+      assert.ok(edges.every(({ points }) => points[0].x < points.at(-1).x));
+      const isBefore = (one, other) => one.x + one.width <= other.x || one.y + one.height <= other.y;
+      assert.ok(boxes.every((a) => boxes.every((b) => a === b || isBefore(a, b) || isBefore(b, a))));
+    });
+  }
 
   it("bounds the number and the length of lines", () => {
     const log = new LogLines();

@@ -23,6 +23,12 @@ export function path(parts, query = {}) {
   return `/${parts.map(encodeURIComponent).join("/")}${present.length ? `?${new URLSearchParams(present)}` : ""}`;
 }
 
+/**
+ * @template {ApiPath} Parts
+ * @param {Parts} parts
+ * @param {object} [query]
+ * @returns {Target<Reply<Parts>>}
+ */
 export const api = (parts, query) => path(["v1", ...parts], query);
 
 /** Reuses the key when the user repeats a write after a lost response, so that it applies only once. */

@@ -8,7 +8,7 @@ export const plural = (count, noun) => `${number(count)} ${noun}${count === 1 ? 
 export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 /** Shortens an ID to the same length as the CLI. */
 export const shortId = (id) => id.slice(0, 12);
-export const taskName = ({ name, index, value, array }) => (array ? `${name}[${value ?? index}]` : name);
+export const taskName = ({ name, index, value = null, array }) => (array ? `${name}[${value ?? index}]` : name);
 
 export function duration(ms) {
   const s = Math.round(ms / 1000);
@@ -61,6 +61,7 @@ export function runCause({ cause, root_cause }) {
   return ["after", "parent"].includes(cause) ? `${cause} (${root})` : root;
 }
 
+/** @param {Schemas["StepView"]} step */
 export function stepState(step) {
   if (step.tolerated) return "tolerated";
   const isPartial = step.state === "open" || step.succeeded > 0;
@@ -68,6 +69,25 @@ export function stepState(step) {
   if (step.state !== "open") return step.state;
   return step.live && step.wait?.kind !== "approval" ? "running" : "waiting";
 }
+
+/** Like `stepState`, but tells a step whose upstream steps are unfinished from one that waits for something else. */
+export const shownState = (step) => (step.state === "waiting" ? "pending" : stepState(step));
+
+/** A group has the first of these states that one of its steps has. */
+const GROUP_STATES = [
+  ...["running", "waiting", "pending", "failed", "cancelled", "upstream_failed"],
+  ...["tolerated", "succeeded", "skipped"],
+];
+
+export const groupState = (steps) =>
+  GROUP_STATES.find((state) => steps.some((step) => shownState(step) === state)) ?? "unknown";
+
+/**
+ * Says why an attempt ended. The last note of one that exited with an error is its exception, or what it was doing.
+ * @param {Schemas["AttemptView"]} attempt
+ */
+export const attemptResult = ({ reason, progress, state }) =>
+  reason?.exit_code && progress?.note ? `${progress.note} (exit code ${reason.exit_code})` : (reason?.text ?? state);
 
 /** Returns true for a task that runs on no node, and so has no attempts. */
 export const isControlTask = (task) => Boolean(task.approval || task.child_run || task.delay_ms);

@@ -14,7 +14,7 @@ const NotFound = () => html`<${Heading} title="Not found" /><${Empty} text="This
 /** Renders one page inside an error boundary, so that a bug in it does not break the others. */
 function Content({ parts, query, connectionError }) {
   const [error] = useErrorBoundary((error) => reportError(error));
-  const main = useRef();
+  const main = useRef(null);
   useLayoutEffect(() => {
     main.current.focus();
     scrollTo(0, 0);
@@ -38,16 +38,15 @@ export function Layout() {
   const [connectionError, setConnectionError] = useState(null);
   useEvent(CONNECTION_ERROR, (event) => setConnectionError(event.detail));
   const sections = SECTIONS.filter(({ isVisible }) => isVisible?.(caller) ?? true);
+  const link = ({ name, title, icon }) => html`<a href="/${name}" aria-current=${name === (parts[0] ?? "") && "page"}>
+    <svg viewBox="0 0 16 16" aria-hidden="true"><path d=${icon} /></svg>${title}
+  </a>`;
+  const group = ([title, members]) =>
+    html`<div role="group" aria-label=${title}><small aria-hidden="true">${title}</small>${members.map(link)}</div>`;
   return html`<div class="layout">
     <header class="sidebar">
       <a class="brand" href="/"><img src="/ui/icon.svg" alt="" width="28" height="28" />Berth</a>
-      <nav>
-        ${sections.map(
-          ({ name, title, icon }) => html`<a href="/${name}" aria-current=${name === (parts[0] ?? "") && "page"}>
-          <svg viewBox="0 0 16 16" aria-hidden="true"><path d=${icon} /></svg>${title}
-        </a>`,
-        )}
-      </nav>
+      <nav>${[...Map.groupBy(sections, (section) => section.group)].map(group)}</nav>
       <div class="caller">
         <${State} of=${connectionError ? "reconnecting" : "live"} />
         <p><b>${caller.subject}</b><br />${caller.role} of ${caller.tenant ?? "all tenants"}</p>

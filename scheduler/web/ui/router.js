@@ -20,6 +20,9 @@ export function withQuery(changes) {
   return path(parts, { ...query, ...changes });
 }
 
+/** Returns the current URL with another task selected. */
+export const taskLink = (task, index) => withQuery({ task, index, attempt: "", at: "", path: "", file: "", line: "" });
+
 export function navigate(target, { replace = false } = {}) {
   history[replace ? "replaceState" : "pushState"](null, "", target);
   dispatchEvent(new Event("popstate"));

@@ -4,10 +4,14 @@ import { Dialog } from "./components/action.js";
 import { navigate, useEvent } from "./router.js";
 import { html, useRef, useState } from "./ui.js";
 
+const focus = (element) => element?.focus();
+
 function moveFocus(step) {
   const rowLinks = ":is(td:first-child, td:has(> [type=checkbox]) + td) :is(a, .disclosure)";
-  const links = [...document.querySelectorAll(`main :is(${rowLinks}, a.node, a.step, a[aria-expanded])`)];
-  links[Math.max(0, links.indexOf(document.activeElement) + step)]?.focus();
+  const links = [
+    ...document.querySelectorAll(`main :is(${rowLinks}, a.node, a.step, .graph button, a[aria-expanded])`),
+  ];
+  focus(links[Math.max(0, links.indexOf(document.activeElement) + step)]);
 }
 
 /** Handles the shortcuts, and renders the button that lists them. */
@@ -18,8 +22,8 @@ export function Shortcuts({ sections }) {
     ...sections.map(({ key, title, name }) => [`g ${key}`, [title, () => navigate(`/${name}`)]]),
     ["j", ["Next row", () => moveFocus(1)]],
     ["k", ["Previous row", () => moveFocus(-1)]],
-    ["l", ["Focus the log", () => document.querySelector(".log")?.focus()]],
-    ["/", ["Focus the filter", () => document.querySelector("input[type=search]")?.focus()]],
+    ["l", ["Focus the log", () => focus(document.querySelector(".log"))]],
+    ["/", ["Focus the filter", () => focus(document.querySelector("input[type=search]"))]],
     ["?", ["Show shortcuts", () => setOpen(true)]],
   ]);
   useEvent("keydown", (event) => {

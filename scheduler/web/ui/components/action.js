@@ -6,6 +6,7 @@ import { refresh } from "../live/topics.js";
 import { html, useLayoutEffect, useRef, useState } from "../ui.js";
 import { ErrorMessage } from "./basics.js";
 
+/** @returns {any} The fields depend on the form. */
 export const formValues = (form) => Object.fromEntries(new FormData(form));
 
 export const Field = ({ label, hint, as = "input", children, ...input }) => html`<label class="field">
@@ -16,7 +17,7 @@ export const Field = ({ label, hint, as = "input", children, ...input }) => html
 
 /** A modal form. `submit` is its optional primary button. */
 export function Dialog({ title, onClose, onSubmit, submit, children }) {
-  const dialog = useRef();
+  const dialog = useRef(null);
   useLayoutEffect(() => dialog.current.showModal(), []);
   const handleSubmit = (event) => {
     event.preventDefault();
@@ -32,7 +33,9 @@ export function Dialog({ title, onClose, onSubmit, submit, children }) {
 /** A button that calls `perform`. With a `title`, it first shows its children as a form and passes on the values. */
 export function Action({ label, title, kind, requiredRole = "submitter", perform, children }) {
   const allowed = hasRole(useCaller(), requiredRole);
-  const [{ open, busy, error }, setState] = useState({});
+  const [{ open, busy, error }, setState] = useState(
+    /** @type {{ open?: boolean, busy?: boolean, error?: Error }} */ ({}),
+  );
   const run = async (values) => {
     setState({ open, busy: true });
     try {

@@ -41,7 +41,7 @@ function Day({ name, runs, selected, isPartial }) {
 
 /** Scrolls to today if the calendar does not fit. */
 function Weeks({ children }) {
-  const container = useRef();
+  const container = useRef(null);
   useLayoutEffect(() => void (container.current.scrollLeft = container.current.scrollWidth), []);
   return html`<div class="calendar" ref=${container} tabindex="0" role="group"
     aria-label="Runs by day">${children}</div>`;

@@ -59,11 +59,16 @@ function options(box, series, { format, ticks, max, fallback = 10 }) {
     cursor: { y: false },
     scales: {
       x: { range: (plot, from, until) => (plot.data[0].length > 1 ? [from, until] : [from - 30_000, from + 30_000]) },
-      y: { range: (plot, lowest, highest) => [0, max ?? (highest * 1.1 || fallback)] },
+      y: { range: (_plot, _lowest, highest) => [0, max ?? (highest * 1.1 || fallback)] },
     },
     axes: [
-      { ...axis, size: 28, space: 80, values: (plot, all, axis, space, step) => all.map((ms) => timeLabel(ms, step)) },
-      { ...axis, size: 64, ...(ticks && { incrs: ticks }), values: (plot, all) => all.map(format) },
+      {
+        ...axis,
+        size: 28,
+        space: 80,
+        values: (_plot, all, _axis, _space, step) => all.map((ms) => timeLabel(ms, step)),
+      },
+      { ...axis, size: 64, ...(ticks && { incrs: ticks }), values: (_plot, all) => all.map(format) },
     ],
     series: [
       { label: "Time", value: legend(timestamp) },
@@ -78,7 +83,7 @@ function options(box, series, { format, ticks, max, fallback = 10 }) {
 }
 
 function Plot({ times, series, unit }) {
-  const [box, plot] = [useRef(), useRef()];
+  const [box, plot] = [useRef(null), useRef(null)];
   const [isDark, setDark] = useState(DARK.matches);
   const data = [times, ...series.map(({ values }) => values)];
   useLayoutEffect(() => {

@@ -1,57 +1,169 @@
-// The task DAG of a spec, drawn left to right.
+// The task graph of a job or, with the states of its steps, of a run.
 
-import { number, stepState, tone } from "../format.js";
-import { withQuery } from "../router.js";
-import { html, useMemo } from "../ui.js";
-import { State } from "./basics.js";
+import { groupState, number, plural, shownState, tone } from "../format.js";
+import { navigate, taskLink, withQuery } from "../router.js";
+import { html, useMemo, useState } from "../ui.js";
+import { State, percent } from "./basics.js";
+import { edgePath, itemsOf, layOut, relativesOf } from "./graph/layout.js";
+import { Viewport } from "./graph/viewport.js";
 
-const [WIDTH, HEIGHT, COLUMN, ROW] = [184, 60, 228, 76];
+/** In a job with more tasks, groups start collapsed. */
+const EXPANDED_TASKS_MAX = 40;
+const NO_STEPS = [];
+const CLOCK = "M8 2a6 6 0 1 0 .1 0M8 5v3l2 2";
+const ICONS = {
+  approval: "M6 2a2.5 2.5 0 1 0 .1 0M1 14c0-5 6-6 8-4M10 12l2 2 3-4",
+  delay: CLOCK,
+  docker: "M8 1l6 3v8l-6 3-6-3V4zM2 4l6 3 6-3M8 7v8",
+  exec: "M2 4l4 4-4 4M8 13h6",
+  group: "M6 3l5 5-5 5",
+  job: "M4 2l10 6-10 6z",
+  python: "M5 4L1 8l4 4M11 4l4 4-4 4M9 3l-2 10",
+  sql: "M3 4c0-3 10-3 10 0s-10 3-10 0v8c0 3 10 3 10 0V4",
+  transfer: "M2 5h12l-3-3M14 11H2l3 3",
+  wait: CLOCK,
+  wait_for_run: CLOCK,
+};
 
-/** Puts each step one column after its last dependency. Specs list tasks in topological order. */
-function computeLayout(tasks) {
-  const positions = new Map();
-  const rows = [];
-  for (const { name, after } of tasks) {
-    const column = Math.max(0, ...after.map((dependency) => positions.get(dependency).column + 1));
-    const row = rows[column] ?? 0;
-    rows[column] = row + 1;
-    positions.set(name, { column, x: column * COLUMN, y: row * ROW });
-  }
-  const lines = tasks.flatMap(({ name, after }) =>
-    after.map((dependency) => edgePath(positions.get(dependency), positions.get(name))),
-  );
-  const [width, height] = [(rows.length - 1) * COLUMN + WIDTH, (Math.max(...rows) - 1) * ROW + HEIGHT];
-  return { positions, lines: lines.join(""), width, height };
-}
+const setQuery = (changes) => navigate(withQuery(changes), { replace: true });
+const spaced = (keyword) => keyword.replaceAll("_", " ");
 
-function edgePath(from, to) {
-  const gap = COLUMN - WIDTH;
-  const bend = (x, y) => `c${gap / 2} 0 ${gap / 2} ${y} ${x} ${y}`;
-  const start = `M${from.x + WIDTH} ${from.y + HEIGHT / 2}`;
-  if (to.column === from.column + 1) return start + bend(gap, to.y - from.y);
-  // Route a long edge between two rows, so that it does not appear to end at a step that it passes.
-  return `${start}${bend(gap, ROW / 2)}H${to.x - gap}${bend(gap, to.y - from.y - ROW / 2)}`;
-}
-
-/** Given the `steps` of a run, each box shows the step's state and links to its log. */
-export function Graph({ tasks, steps = [], selected }) {
-  const { positions, lines, width, height } = useMemo(() => computeLayout(tasks), [tasks]);
-  const byName = new Map(steps.map((step) => [step.name, step]));
-  const box = ({ name, after }) => {
-    const [{ x, y }, step] = [positions.get(name), byName.get(name)];
-    const style = { left: `${x}px`, top: `${y}px`, width: `${WIDTH}px`, height: `${HEIGHT}px` };
-    const dependencies = after.length ? `after ${after.join(", ")}` : "no dependencies";
-    if (!step) return html`<div class="step" style=${style}><b>${name}</b><small>${dependencies}</small></div>`;
-    return html`<a class="step ${tone(stepState(step))}" style=${style} title=${dependencies}
-      aria-current=${name === selected} href=${withQuery({ task: name, index: "", attempt: "", at: "" })}>
-      <b>${name}</b>
-      <small>
-        <${State} of=${stepState(step)} />${step.array && step.size > 0 && ` ${number(step.succeeded)}/${number(step.size)}`}
-      </small>
-    </a>`;
+/** @param {{ box: import("./graph/layout.js").Box, steps: Schemas["StepView"][], marks: object, onToggle: Function }} props */
+function Step({ box: { item, isOpen, x, y, width, height }, steps, marks, onToggle }) {
+  const isGroup = item.members.length > 0;
+  const [step] = steps;
+  const state = step && (isGroup ? groupState(steps) : shownState(step));
+  const sum = (key) => steps.reduce((total, step) => total + step[key], 0);
+  const hasCounts = (isGroup || item.array) && sum("size") > 0;
+  const size = step?.size ?? item.size;
+  const rule = item.handler ?? item.trigger_rule;
+  const kind = isGroup ? plural(item.tasks.length, "task") : spaced(rule ?? item.kind);
+  const status = !isGroup && step?.wait?.kind === "approval" ? "needs approval" : state;
+  const parts = { good: "succeeded", bad: "failed", busy: "live", idle: "skipped" };
+  const content = html`
+    <span class="title">
+      <svg viewBox="0 0 16 16" aria-hidden="true"><path d=${ICONS[item.kind] ?? ICONS.exec} /></svg>
+      <b>${item.label}</b>
+      ${item.array && html`<small> × ${size === null ? "?" : number(size)}</small>`}
+    </span>
+    <span class="line">
+      ${state ? html`<${State} of=${status} kind=${tone(state)} />` : html`<small>${kind}</small>`}
+      ${hasCounts && html`<small>${number(sum("succeeded"))}/${number(sum("size"))}</small>`}
+    </span>
+    ${item.condition && html`<span class="condition"><i>if</i> ${item.condition}</span>`}
+    ${
+      hasCounts &&
+      !isOpen &&
+      state !== "upstream_failed" &&
+      html`<span class="bar">${Object.entries(parts).map(
+        ([kind, key]) => html`<span class=${kind} style=${{ width: percent(sum(key), sum("size")) }} />`,
+      )}</span>`
+    }`;
+  const details = [
+    `${item.name} (${[item.kind, rule].filter(Boolean).join(", ")})`,
+    item.after.length && `after ${item.after.length > 8 ? plural(item.after.length, "task") : item.after.join(", ")}`,
+    item.condition && `if ${item.condition}`,
+    !isGroup && (step?.note || step?.skip_cause),
+  ];
+  const title = details.filter(Boolean).join("\n");
+  const box = {
+    class: `${isOpen ? "cluster" : "step"} ${state ? tone(state) : ""}`,
+    style: { left: `${x}px`, top: `${y}px`, width: `${width}px`, height: `${height}px` },
+    "data-name": item.name,
+    "data-state": state,
+    "data-array": item.array,
+    ...marks,
   };
-  return html`<div class="graph" tabindex="0" role="group" aria-label="Graph"><div>
-    <svg width=${width} height=${height} aria-hidden="true"><path d=${lines} /></svg>
-    ${tasks.map(box)}
-  </div></div>`;
+  return isGroup
+    ? html`<div ...${box}><button title=${title} aria-expanded=${isOpen} onClick=${onToggle}>${content}</button></div>`
+    : html`<a ...${box} title=${title} href=${taskLink(item.name)}>${content}</a>`;
+}
+
+/** Counts the steps in each state. A click searches for that state. */
+function Legend({ steps, find, onFind }) {
+  const entry = ([state, { length }]) => html`<button class="link" aria-pressed=${find === `is:${state}`}
+    onClick=${() => onFind(find === `is:${state}` ? "" : `is:${state}`)}>
+    <${State} of="${number(length)} ${state}" kind=${tone(state)} />
+  </button>`;
+  return html`<div class="legend">${[...Map.groupBy(steps, shownState)].map(entry)}</div>`;
+}
+
+/** @param {{ spec: Schemas["SpecSummary"], steps?: Schemas["StepView"][], selected?: string, query: Query }} props */
+export function Graph({ spec, steps = NO_STEPS, selected, query }) {
+  const items = useMemo(() => itemsOf(spec), [spec]);
+  const byName = useMemo(() => new Map(steps.map((step) => [step.name, step])), [steps]);
+  const [position, setPosition] = useState(0);
+  const [opened, setOpened] = useState(null);
+
+  const find = query.find?.trim().toLowerCase();
+  const isMatch = (name) =>
+    name.toLowerCase().includes(find) || (byName.has(name) && find === `is:${shownState(byName.get(name))}`);
+  const matches = find ? spec.tasks.map(({ name }) => name).filter(isMatch) : [];
+  const match = items.get(matches.at(position % matches.length));
+
+  // The URL lists the groups that differ from the default. Those around the current match are always open.
+  const groups = spec.groups.map(({ name }) => name);
+  const startsClosed = spec.tasks.length > EXPANDED_TASKS_MAX;
+  const toggled = query.toggled === "*" ? groups : (query.toggled?.split(",") ?? []);
+  const closed = groups.filter((name) => toggled.includes(name) !== startsClosed && !match?.groups.includes(name));
+  const close = (names, opened = null) => {
+    const differing = groups.filter((name) => names.includes(name) !== startsClosed);
+    setOpened(opened);
+    setQuery({ toggled: differing.length === groups.length ? "*" : differing.join(), find: "" });
+  };
+  const toggle = (name) =>
+    closed.includes(name)
+      ? close(
+          closed.filter((other) => other !== name),
+          name,
+        )
+      : close([...closed, name]);
+
+  const { boxes, edges, width, height } = useMemo(() => layOut(items, new Set(closed)), [items, closed.join()]);
+  const lines = useMemo(() => {
+    const related = relativesOf(items, selected);
+    const traced = edges.filter(({ from, to }) => related.has(from) && related.has(to));
+    return html`<path d=${edges.map(edgePath).join("")} /><path class="traced" d=${traced.map(edgePath).join("")} />`;
+  }, [edges, selected]);
+
+  const matching = new Set(matches);
+  const renderBox = (box) => {
+    const { name, tasks } = box.item;
+    const marks = {
+      "aria-current": name === selected,
+      "data-match": name === match?.name ? "current" : !box.isOpen && tasks.some((task) => matching.has(task)),
+    };
+    return html`<${Step} key=${name} box=${box} steps=${tasks.flatMap((task) => byName.get(task) ?? [])}
+      marks=${marks} onToggle=${() => toggle(name)} />`;
+  };
+  const onFind = (text) => {
+    setPosition(0);
+    setQuery({ find: text });
+  };
+  const footer = steps.length
+    ? html`<${Legend} steps=${steps} find=${find} onFind=${onFind} />`
+    : html`<span class="dim">${plural(spec.tasks.length, "task")}. Select one to trace its dependencies.</span>`;
+  return html`
+    <div class="toolbar">
+      <input type="search" aria-label="Find a task" placeholder="Find a task" value=${query.find ?? ""}
+        onInput=${(event) => onFind(event.target.value)}
+        onKeyDown=${({ key, shiftKey }) => key === "Enter" && setPosition(position + (shiftKey ? -1 : 1))} />
+      <span class="dim" aria-live="polite">
+        ${find && (match ? `${matches.indexOf(match.name) + 1} of ${matches.length}` : "No matches")}
+      </span>
+      ${match && html`<a href=${taskLink(match.name)}>Select ${match.name}</a>`}
+      ${matches.length > 1 && html`<button title="Next match (Enter)" onClick=${() => setPosition(position + 1)}>Next</button>`}
+      ${
+        groups.length > 0 &&
+        html`<div class="tools">
+          <button onClick=${() => close([])}>Expand all</button>
+          <button onClick=${() => close(groups)}>Collapse all</button>
+        </div>`
+      }
+    </div>
+    <${Viewport} width=${width} height=${height} footer=${footer}
+      target=${boxes.find(({ item }) => item.name === (match?.name ?? opened))}>
+      <svg class="edges" width=${width} height=${height} aria-hidden="true">${lines}</svg>
+      ${boxes.map(renderBox)}
+    <//>`;
 }

@@ -1,6 +1,7 @@
 // Splits log chunks into lines. Memory usage is bounded regardless of what a task prints.
 
 import { bytes } from "../format.js";
+import { toPlainText } from "./terminal.js";
 
 export const LINES_MAX = 20_000;
 /** Longer lines wrap to the next row. */
@@ -12,12 +13,34 @@ const EXCERPT_LINES = 2_000;
 /** Among lines with the same timestamp, stderr sorts last. */
 const rank = (line) => Number(line.stream === "stderr");
 
+const LEVELS = ["debug", "info", "warning", "error"];
+const ALIASES = { trace: "debug", warn: "warning", critical: "error", fatal: "error" };
+const NAMES = [...LEVELS, ...Object.keys(ALIASES)].join("|");
+/** A level in capitals among the first words, as most libraries print it, or a field of JSON or logfmt. */
+const LEVEL_WORD = new RegExp(`^.{0,60}?\\b(${NAMES.toUpperCase()})\\b(?!=)`);
+const LEVEL_FIELD = new RegExp(`\\b(?:level|levelname|severity)"?[=:] ?"?(${NAMES})\\b`, "i");
+
+/** Sets the level of a line. Indented lines continue a record, and so does the exception that ends a traceback. */
+function classify(line, previous) {
+  const text = toPlainText(line.text);
+  const isIndented = /^\s/.test(text);
+  const startsTraceback = text.includes("Traceback (most recent call last):");
+  line.inTraceback = startsTraceback || (isIndented && previous?.inTraceback);
+  const name = (text.match(LEVEL_FIELD) ?? text.match(LEVEL_WORD))?.[1].toLowerCase();
+  const continues = isIndented || previous?.text.length >= LINE_CHARS_MAX;
+  if (startsTraceback || previous?.inTraceback) line.level = "error";
+  else line.level = ALIASES[name] ?? name ?? (continues ? previous?.level : undefined);
+}
+
+/** Returns true if a line has at least this level. Plain output counts as `info`. */
+export const hasLevel = (line, level) => LEVELS.indexOf(line.level ?? "info") >= LEVELS.indexOf(level);
+
 export class LogLines {
-  /** Each is `{ stream, ms, text }`. */
+  /** Each is `{ stream, ms, text, level }`. */
   lines = [];
   /** True if earlier lines were omitted. */
   truncated = false;
-  /** Per stream: the unterminated line, and the latest timestamp. */
+  /** Per stream: the unterminated line, the line before it, and the latest timestamp. */
   #streams = {};
 
   add({ stream, offset, text, written_ms, gap_bytes }) {
@@ -30,7 +53,11 @@ export class LogLines {
     for (const [part] of added.matchAll(new RegExp(`[^\n]{1,${LINE_CHARS_MAX}}\n?|\n`, "gu"))) {
       if (!state.open) this.lines.push((state.open = { stream, ms: state.ms, text: "" }));
       state.open.text += part.replace("\n", "");
-      if (part.endsWith("\n") || state.open.text.length >= LINE_CHARS_MAX) state.open = null;
+      classify(state.open, state.previous);
+      if (part.endsWith("\n") || state.open.text.length >= LINE_CHARS_MAX) {
+        state.previous = state.open;
+        state.open = null;
+      }
     }
     this.lines.sort((a, b) => a.ms - b.ms || rank(a) - rank(b));
     this.truncated ||= this.lines.length > LINES_MAX;

@@ -9,7 +9,8 @@ import { html, useLayoutEffect, useMemo, useRef, useState } from "../ui.js";
 import { Action } from "./action.js";
 import { ErrorMessage, SegmentedControl } from "./basics.js";
 import { TextFilter } from "./filters.js";
-import { EXCERPT_LEAD_BYTES, Excerpt, LINES_MAX, LogLines } from "./log-lines.js";
+import { EXCERPT_LEAD_BYTES, Excerpt, LINES_MAX, LogLines, hasLevel } from "./log-lines.js";
+import { linkFrame } from "./source.js";
 import { useVirtualRows } from "./table.js";
 import { parseStyles, toPlainText } from "./terminal.js";
 
@@ -17,6 +18,7 @@ const ROW_PX = 20;
 const TAIL_LINES = 5_000;
 const BOTH = ["stdout", "stderr"];
 const STREAMS = { "": "Both", stdout: "stdout", stderr: "stderr" };
+const LEVELS = { "": "Any level", info: "Info", warning: "Warning", error: "Error" };
 
 const target = ({ run, ...task }, query) => api(["runs", run, "logs"], { ...task, ...query });
 
@@ -24,26 +26,27 @@ const renderLine = (line) =>
   parseStyles(line).map(({ text, styles }) => (styles ? html`<span data-style=${styles}>${text}</span>` : text));
 
 /** Tails and follows a log or, with `at`, loads the lines around that byte offset. */
-export function useLog(source, { tail_lines, at, streams = BOTH }) {
+export function useLog(source, { tail_lines, at = null, streams = BOTH }) {
   const from = at ? { offset: Math.max(0, at.offset - EXCERPT_LEAD_BYTES) } : { tail_lines };
   const targets = streams.map((stream) => target(source, { stream, ...from, follow: true, times: true }));
   const state = useMemo(
     () => ({ log: at ? new Excerpt(at.offset) : new LogLines(), open: targets.length, error: null }),
     [targets.join()],
   );
-  const [, redraw] = useState();
+  const [, redraw] = useState({});
   useLayoutEffect(() => {
     const receive = ({ data, error }) => {
       if (data) state.log.add(data);
       if (data?.complete) state.open -= 1;
-      if (state.log.isFull) subscriptions.forEach((unsubscribe) => unsubscribe());
+      if (state.log instanceof Excerpt && state.log.isFull) subscriptions.forEach((unsubscribe) => unsubscribe());
       state.error = error;
       redraw({});
     };
     const subscriptions = targets.map((url) => subscribeToLog(url, receive));
     return () => subscriptions.forEach((unsubscribe) => unsubscribe());
   }, [state]);
-  const { lines, truncated, marked } = state.log;
+  const { lines, truncated } = state.log;
+  const marked = state.log instanceof Excerpt ? state.log.marked : null;
   return { lines, truncated, marked, complete: state.open === 0, error: state.error };
 }
 
@@ -80,9 +83,10 @@ export function Log({ source, query }) {
   const isFrozen = !following && lines.length === LINES_MAX;
   const snapshot = useMemo(() => (isFrozen ? [...lines] : lines), [isFrozen, lines]);
   const filter = query.q?.toLowerCase();
-  const shown = filter ? snapshot.filter((line) => toPlainText(line.text).toLowerCase().includes(filter)) : snapshot;
+  const severe = query.level ? snapshot.filter((line) => hasLevel(line, query.level)) : snapshot;
+  const shown = filter ? severe.filter((line) => toPlainText(line.text).toLowerCase().includes(filter)) : severe;
   const [first, last, updateRows] = useVirtualRows(ROW_PX);
-  const container = useRef();
+  const container = useRef(null);
   useLayoutEffect(() => {
     if (following) container.current.scrollTop = container.current.scrollHeight;
   }, [following, shown.length]);
@@ -97,11 +101,12 @@ export function Log({ source, query }) {
     updateRows(event);
   };
   const style = { height: `${shown.length * ROW_PX}px`, paddingTop: `${Math.min(first, shown.length) * ROW_PX}px` };
-  const emptyText = complete ? "No output." : "No output yet.";
+  const emptyText = lines.length ? "No loaded line has this level." : `No output${complete ? "" : " yet"}.`;
   const count = `${plural(shown.length, "line")}${truncated ? "; download the log for earlier lines" : ""}`;
   return html`
     <div class="toolbar">
       ${!at && html`<${SegmentedControl} name="stream" value=${stream} choices=${STREAMS} />`}
+      <${SegmentedControl} name="level" value=${query.level} choices=${LEVELS} />
       <${TextFilter} label="Filter lines" value=${query.q} />
       <span class="dim">${at ? `Excerpt of ${stream}` : `${count} · ${complete ? "complete" : "following"}`}</span>
       <div class="tools">
@@ -116,8 +121,8 @@ export function Log({ source, query }) {
       <div style=${style}>
         ${shown.slice(first, last).map(
           (line, row) =>
-            html`<div key=${first + row} class=${line.stream} aria-current=${line === marked}
-                data-time=${line.ms ? clock(line.ms) : ""}>${renderLine(line.text)}</div>`,
+            html`<div key=${first + row} class=${line.stream} data-level=${line.level} aria-current=${line === marked}
+                data-time=${line.ms ? clock(line.ms) : ""}>${linkFrame(line.text, source) ?? renderLine(line.text)}</div>`,
         )}
       </div>
     </div>`;

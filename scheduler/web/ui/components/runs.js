@@ -47,9 +47,21 @@ const STATE_FILTERS = {
 export const StateFilter = ({ value }) => html`<${SegmentedControl} name="state" value=${value}
   choices=${STATE_FILTERS} />`;
 
+/**
+ * A second line for a cell, with the reason why a run failed.
+ * @param {{ run: Schemas["RunView"] }} props
+ */
+export const Failure = ({ run: { failure } }) =>
+  failure && html`<small class="failure bad" title=${failure}>${failure}</small>`;
+
+/** @type {{ name: string, width?: string, cell: (run: Schemas["RunView"]) => unknown }[]} */
 export const RUN_COLUMNS = [
   { name: "Run", width: "8rem", cell: (run) => html`<${RunId} id=${run.id} />` },
-  { name: "Job", width: "24%", cell: (run) => html`<${JobName} tenant=${run.tenant} job=${run.job} />` },
+  {
+    name: "Job",
+    width: "24%",
+    cell: (run) => html`<${JobName} tenant=${run.tenant} job=${run.job} /><${Failure} run=${run} />`,
+  },
   { name: "State", width: "9rem", cell: (run) => html`<${State} of=${run.status} />` },
   { name: "Tasks", cell: (run) => html`<${TaskCounts} run=${run} />` },
   { name: "Trigger", cell: runCause },

@@ -12,7 +12,10 @@ export const DENSE_ROW_PX = 32;
 /** Number of rows rendered above and below the viewport. */
 const OVERSCAN_ROWS = 15;
 
-/** Virtual scrolling: returns the first and last rows to render, and the scroll handler. */
+/**
+ * Virtual scrolling: returns the first and last rows to render, and the scroll handler.
+ * @returns {[number, number, (event: Event) => void]}
+ */
 export function useVirtualRows(rowPx, visibleRows = Math.ceil(innerHeight / rowPx)) {
   const [top, setTop] = useState(0);
   const onScroll = (event) => setTop(Math.floor(event.target.scrollTop / rowPx));
@@ -49,7 +52,7 @@ export function VirtualTable({
   error,
 }) {
   const rowPx = dense ? DENSE_ROW_PX : ROW_PX;
-  const box = useRef();
+  const box = useRef(null);
   useLayoutEffect(() => {
     // Start with the selected row in view.
     const top = (isSelected ? items.findIndex(isSelected) : 0) * rowPx;

@@ -1,4 +1,5 @@
 // Renders ANSI colors and carriage returns. Styles reset at the end of a line, so each line renders independently.
+// biome-ignore-all lint/suspicious/noControlCharactersInRegex: Matching them is the purpose of this module.
 
 /** Escape sequences, and control characters that could hide or reorder text. */
 const CONTROLS =
@@ -53,4 +54,4 @@ function takeColor(codes) {
 }
 
 const nearestColor = (rgb) =>
-  COLORS[rgb.reduce((bits, part, position) => bits | ((part > Math.max(...rgb) / 2) << position), 0)];
+  COLORS[rgb.reduce((bits, part, position) => bits | (Number(part > Math.max(...rgb) / 2) << position), 0)];

@@ -2,9 +2,9 @@
 // An array is one row, which shows its first failures and expands to all of its tasks.
 // A group has a row that sums up its steps, and collapses them.
 
-import { duration, isControlTask, number, stepState, taskName, taskState, tone } from "../format.js";
+import { duration, groupState, isControlTask, number, shownState, taskName, taskState, tone } from "../format.js";
 import { useNow, usePages } from "../live/hooks.js";
-import { navigate, withQuery } from "../router.js";
+import { navigate, taskLink, withQuery } from "../router.js";
 import { html } from "../ui.js";
 import { Message, State, percent } from "./basics.js";
 import { DENSE_ROW_PX, PagedTable, VirtualTable, useVirtualRows } from "./table.js";
@@ -17,6 +17,7 @@ const span = (from, until, start, end) => ({
   width: percent(end - start, until - from),
 });
 
+/** @param {Props<{ task: Schemas["TaskView"] }>} props */
 function Track({ task, from, until }) {
   const between = (start, end) => span(from, until, start, end);
   const wait = (start, end, reason) =>
@@ -59,10 +60,6 @@ function StepTrack({ step, from, until }) {
 }
 
 const isTask = (row) => "attempts" in row;
-const taskLink = (task, index) => withQuery({ task, index, attempt: "", at: "", path: "" });
-
-/** A group has the first of these states that one of its steps has. */
-const GROUP_STATES = ["running", "waiting", "pending", "failed", "upstream_failed", "tolerated", "succeeded", "skipped"];
 
 /** Sums up a group's steps in the shape of a step. */
 function groupRow(name, members) {
@@ -107,8 +104,8 @@ function Name({ row, open }) {
 }
 
 function rowState(row, tolerated) {
-  if (row.members) return GROUP_STATES.find((state) => row.members.some((step) => rowState(step) === state));
-  if (!isTask(row)) return row.state === "waiting" ? "pending" : stepState(row);
+  if (row.members) return groupState(row.members);
+  if (!isTask(row)) return shownState(row);
   if (tolerated.has(row.name) && tone(taskState(row)) === "bad") return "tolerated";
   return row.state === "waiting" && row.attempts.at(-1)?.preemption ? "preempted" : taskState(row);
 }
@@ -142,6 +139,7 @@ function Steps({ run, failures, open, closed, ...table }) {
   return html`<${VirtualTable} ...${table} items=${items} range=${range} hasMore=${array.hasMore} error=${array.error} />`;
 }
 
+/** @param {Props<{ run: Schemas["RunView"] }>} props */
 export function Timeline({ run, failures, from, selected, query }) {
   const { only, open } = query;
   const closed = query.closed?.split(",") ?? [];

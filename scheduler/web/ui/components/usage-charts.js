@@ -40,7 +40,10 @@ export function UsageCharts({ history: { samples, interval_ms, current }, limitL
 export const PeriodFilter = ({ value }) =>
   html`<${SegmentedControl} name="period" value=${value} choices=${{ "": "Hour", day: "Day", week: "Week" }} />`;
 
-/** The live charts of the node, tenant or service at the API path `parts`. */
+/**
+ * The live charts of the node, tenant or service at the API path `parts`.
+ * @param {Props<{ parts: ["nodes", string] | ["tenants", string] | ["services", string, string] }>} props
+ */
 export function UsageHistory({ parts, period, limitLabel }) {
   const live = useLive(api([...parts, "usage"], { period_ms: PERIOD_MS[period] }));
   return html`<${Loaded} from=${live}>

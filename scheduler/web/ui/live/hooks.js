@@ -8,13 +8,18 @@ const PAGE_SIZE = 200;
 const RETRY_MS = 3000;
 
 /** Returns the state update for a response. Keeps the old data while the cluster is unavailable. */
-function applyResponse(target, { data, error }) {
+function applyResponse(target, { data = undefined, error = undefined }) {
   return (old) => ({ target, error, data: isRetryable(error) && old.target === target ? old.data : data });
 }
 
-/** Returns live `{ data, error }` for a path. Returns neither if `target` is falsy. */
+/**
+ * Returns live `{ data, error }` for a path. Returns neither if `target` is falsy.
+ * @template [Data=any]
+ * @param {Target<Data>} target
+ * @returns {Loading<Data>}
+ */
 export function useLive(target) {
-  const [state, setState] = useState({});
+  const [state, setState] = useState(/** @type {Loading<Data> & { target?: string }} */ ({}));
   useLayoutEffect(() => {
     if (!target) return;
     return subscribe(target, (response) => setState(applyResponse(target, response)));
@@ -25,13 +30,19 @@ export function useLive(target) {
 /**
  * Like `useLive`, for large, rarely changing responses. Refetches when `version` changes or after an error. `load`
  * replaces the GET request.
+ * @template [Data=any]
+ * @param {Target<Data>} target
+ * @param {unknown} [version]
+ * @param {() => Promise<Data>} [load]
+ * @returns {Loading<Data>}
  */
 export function useFetch(target, version, load = () => request("GET", target)) {
-  const [state, setState] = useState({});
+  const [state, setState] = useState(/** @type {Loading<Data> & { target?: string }} */ ({}));
   useEffect(() => {
     if (!target) return;
     let active = true;
     const read = async () => {
+      /** @type {Loading<Data>} */
       const response = await load().then(
         (data) => ({ data }),
         (error) => ({ error }),
@@ -84,7 +95,7 @@ export function useAll(parts, query) {
 
 /** Returns the current time. Rerenders the component every second while `ticking`. */
 export function useNow(ticking = true) {
-  const [, setTime] = useState();
+  const [, setTime] = useState(0);
   useEffect(() => {
     if (!ticking) return;
     const timer = setInterval(() => setTime(now()), 1000);

@@ -29,11 +29,11 @@ function startWorker() {
   const worker = new (self.SharedWorker ?? Worker)(policy?.createScriptURL("") ?? WORKER, { type: "module" });
   // The worker script failed to load.
   worker.onerror = () => setTimeout(restartWorker, RESTART_MS);
-  return Object.assign(worker.port ?? worker, { onmessage: receive });
+  return Object.assign("port" in worker ? worker.port : worker, { onmessage: receive });
 }
 
 function restartWorker() {
-  port.terminate?.();
+  if (port instanceof Worker) port.terminate();
   port = startWorker();
   refresh();
 }

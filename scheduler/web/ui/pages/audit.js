@@ -6,7 +6,7 @@ import { capitalize, timestamp } from "../format.js";
 import { html, useState } from "../ui.js";
 
 export function Audit({ query: { tenant } }) {
-  const [selected, select] = useState();
+  const [selected, select] = useState(null);
   const diff = (event) =>
     event.diff.length > 0 &&
     html`<button class="link" onClick=${() => select(event)}>${event.diff.join("; ")}</button>`;

@@ -57,6 +57,7 @@ function Actions({ batch: { id, kind, state } }) {
     <//>`;
 }
 
+/** @param {Props<{ batch: Schemas["BatchView"] }>} props */
 function Report({ batch }) {
   const { kind, state, total, succeeded, skipped, jobs, created_ms, ended_ms } = batch;
   const left = jobs.reduce((sum, job) => sum + job.left_stale, total - succeeded - skipped);

@@ -56,7 +56,7 @@ function Setting({ setting: { name, description, pem }, value = "" }) {
 }
 
 function Settings({ stored = { kind: "pg" } }) {
-  const [choice, setChoice] = useState(stored);
+  const [choice, setChoice] = useState(/** @type {Record<string, string>} */ (stored));
   const form = ({ kinds, settings }) => {
     const kind = kinds.find(({ name }) => name === choice.kind) ?? kinds[0];
     const provider = kind.providers.find(({ name }) => name === choice.auth) ?? kind.providers[0];

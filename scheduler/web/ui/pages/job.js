@@ -4,7 +4,8 @@ import { Calendar, useHistory } from "../components/calendar.js";
 import { Graph } from "../components/graph.js";
 import { About } from "../components/labels.js";
 import { LineageLink } from "../components/lineage.js";
-import { RUN_ACTIONS, RUN_COLUMNS, StateFilter } from "../components/runs.js";
+import { Failure, RUN_ACTIONS, RUN_COLUMNS, StateFilter } from "../components/runs.js";
+import { Source } from "../components/source.js";
 import { PagedTable, Table } from "../components/table.js";
 import { day, timestamp } from "../format.js";
 import { useFetch, useLive } from "../live/hooks.js";
@@ -18,39 +19,50 @@ import { InstanceOf, Instances } from "./job/template.js";
 import { Versions } from "./job/versions.js";
 
 const COLUMNS = RUN_COLUMNS.map((column) =>
-  column.name === "Job" ? { name: "Version", cell: (run) => run.version } : column,
+  column.name === "Job"
+    ? { ...column, name: "Version", cell: (run) => html`${run.version}<${Failure} run=${run} />` }
+    : column,
 );
-const TABS = { "": "Grid", charts: "Charts", runs: "Runs", graph: "Graph", spec: "Spec and versions" };
-const TEMPLATE_TABS = { "": "Tenants and runs", graph: TABS.graph, spec: TABS.spec };
+const TABS = {
+  "": "Grid",
+  charts: "Charts",
+  runs: "Runs",
+  graph: "Graph",
+  source: "Source",
+  spec: "Spec and versions",
+};
+const TEMPLATE_TABS = { "": "Tenants and runs", graph: TABS.graph, source: TABS.source, spec: TABS.spec };
 const UPCOMING_COLUMNS = [
   { name: "Local time", width: "60%", cell: timestamp },
   { name: "Relative", cell: (ms) => html`<${Time} ms=${ms} />` },
 ];
 
 export function Job({ parts, query }) {
-  const job = useLive(api(parts, { runs: 1 }));
+  const job = useLive(api(["jobs", parts[1], parts[2]], { runs: 1 }));
   const grid = useGrid(parts, query);
   // Links from runs, nodes and search results do not know the kind.
   const service = job.data?.kind === "service" && serviceLink(job.data.tenant, job.data.name);
   useEffect(() => void (service && navigate(service, { replace: true })), [service]);
   if (service) return null;
   if (!job.data) return html`<${Heading} title="Job" /><${Loaded} from=${job} />`;
-  return html`<${Details} job=${job.data} grid=${grid} parts=${parts} query=${query} />`;
+  return html`<${Details} job=${job.data} grid=${grid} query=${query} />`;
 }
 
-function Details({ job, grid, parts, query }) {
-  const withSpec = useFetch(api(parts, { with_spec: true }), job.version);
+/** @param {Props<{ job: Schemas["JobView"] }>} props */
+function Details({ job, grid, query }) {
+  const withSpec = useFetch(api(["jobs", job.tenant, job.name], { with_spec: true }), job.version);
   const history = useHistory(job);
   const { tenant, pause, schedule } = job;
   const breadcrumbs = html`<a href="/jobs">Jobs</a> / <a href=${path(["jobs"], { tenant })}>${tenant}</a>`;
   const tab = query.tab ?? "";
-  const isTriggered = schedule || withSpec.data?.spec.after;
+  const isTriggered = schedule || /^after:/m.test(withSpec.data?.spec.yaml ?? "");
   const canPause = isTriggered || hasEvents(withSpec.data?.spec) || pause || !job.enabled;
   const hasRuns = !job.is_template;
-  const renderSpec = ({ spec }) =>
-    query.tab === "graph"
-      ? html`<${Graph} tasks=${spec.tasks} />`
-      : html`<${Versions} job=${job} spec=${spec} runs=${history.data?.items ?? []} against=${query.against} />`;
+  const renderSpec = ({ spec, version }) => {
+    if (tab === "graph") return html`<${Graph} spec=${spec} selected=${query.task} query=${query} />`;
+    if (tab === "source") return html`<${Source} spec=${spec} version=${version} query=${query} />`;
+    return html`<${Versions} job=${job} spec=${spec} runs=${history.data?.items ?? []} against=${query.against} />`;
+  };
   return html`
     <${Heading} title=${job.name} breadcrumbs=${breadcrumbs} state=${job.enabled ? pause && "paused" : "stopped"}>
       <${LineageLink} tenant=${tenant} job=${job.name} version=${job.version} />
@@ -79,7 +91,7 @@ function Details({ job, grid, parts, query }) {
         <${JobRuns} key=${query.day} job=${job} history=${history} query=${query} />
       <//>`
     }
-    ${["graph", "spec"].includes(tab) && html`<${Card}><${Loaded} from=${withSpec}>${renderSpec}<//><//>`}`;
+    ${["graph", "source", "spec"].includes(tab) && html`<${Card}><${Loaded} from=${withSpec}>${renderSpec}<//><//>`}`;
 }
 
 const Schedule = ({ job, history, day }) => html`<div class="columns wide-first">
@@ -95,6 +107,7 @@ function RunFilter({ query }) {
   return html`<span>Runs for ${query.day}</span><a href=${withQuery({ day: "" })}>Show all days</a>`;
 }
 
+/** @param {Props<{ job: Schemas["JobView"] }>} props */
 function JobRuns({ job, history, query }) {
   const table = { label: "Runs", columns: COLUMNS, bulk: RUN_ACTIONS, empty: "No matching runs." };
   if (!query.day)

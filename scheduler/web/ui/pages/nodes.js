@@ -96,6 +96,7 @@ const NodeCard = ({ node, tasks = [], color, selected }) => html`<a class="card 
   </span>
 </a>`;
 
+/** @param {Props<{ node: Schemas["NodeView"] }>} props */
 function Details({ node, period }) {
   const usage = useLive(api(["usage"], { node: node.name }));
   const empty = node.attempts ? `The node has ${plural(node.attempts, "task")}, not shown here.` : "No running tasks.";
@@ -121,6 +122,7 @@ function Details({ node, period }) {
   <//>`;
 }
 
+/** @param {Props<{ node: Schemas["NodeView"] }>} props */
 function Drain({ node }) {
   const post = (action, body) => request("POST", api(["nodes", node.name, action]), body);
   if (node.drain)

@@ -25,9 +25,14 @@ function failure(job) {
   return html`<${JobName} tenant=${job.tenant} job=${job.name} href=${href} />`;
 }
 
+function reason(job) {
+  const text = failedRun(job)?.failure ?? failedRun(job)?.reason.text;
+  return html`<span title=${text}>${text ?? "–"}</span>`;
+}
+
 const FAILURE_COLUMNS = [
   { name: "Job", cell: failure },
-  { name: "Reason", cell: (job) => failedRun(job)?.reason.text ?? "–" },
+  { name: "Reason", cell: reason },
   { name: "Runs", width: "4rem", cell: (job) => number(job.failing.runs) },
   { name: "Since", width: "6rem", cell: (job) => html`<${Time} ms=${job.failing.since_ms} />` },
 ];

@@ -17,7 +17,7 @@ const FILTERS = { "": "All", running: "Running", failed: "Failed" };
 const TIME_RANGES = { "": "Last retry", whole: "Whole run" };
 
 export function Run({ parts, query }) {
-  const live = useLive(api(parts));
+  const live = useLive(api(["runs", parts[1]]));
   const run = live.data;
   if (!run) return html`<${Heading} title="Run" /><${Loaded} from=${live} />`;
   const section = run.instance ? html`<a href="/services">Services</a>` : html`<a href="/runs">Runs</a>`;
@@ -35,6 +35,7 @@ export function Run({ parts, query }) {
     }`;
 }
 
+/** @param {Schemas["RunView"]} run */
 const properties = (run) => ({
   Created: timestamp(run.created_ms),
   Duration: html`<${RunDuration} run=${run} />${run.retries && " since the retry"}`,
@@ -58,6 +59,7 @@ const properties = (run) => ({
     .join(", "),
 });
 
+/** @param {Props<{ run: Schemas["RunView"] }>} props */
 function Actions({ run }) {
   const post = (action, body) => () => request("POST", api(["runs", run.id, action]), body);
   if (run.state !== "ended") {
@@ -86,6 +88,7 @@ function select({ steps }, failed, query) {
   return { task: (step ?? steps[0]).name, index: 0 };
 }
 
+/** @param {Props<{ run: Schemas["RunView"] }>} props */
 function Details({ run, query }) {
   const isGraph = query.view === "graph";
   const withSpec = useFetch(isGraph && api(["runs", run.id], { with_spec: true }), run.version);
@@ -93,7 +96,7 @@ function Details({ run, query }) {
     useLive(isNeeded && api(["runs", run.id, "tasks"], { failed_only: true, ...filter })).data?.items ?? [];
   const isTolerated = (task) => run.steps.some((step) => step.tolerated && step.name === task.name);
   const failures = useFailures(run.tasks_failed > 0, { page_size: FAILURES_MAX }).toSorted(
-    (one, other) => isTolerated(one) - isTolerated(other),
+    (one, other) => Number(isTolerated(one)) - Number(isTolerated(other)),
   );
   const [failed] = failures;
   // A link to a whole array opens its first failure.
@@ -109,7 +112,7 @@ function Details({ run, query }) {
     ${!isGraph && html`<${SegmentedControl} name="only" value=${query.only} choices=${FILTERS} />`}
     <${SegmentedControl} name="view" value=${query.view} choices=${{ "": "Timeline", graph: "Graph" }} />`;
   const graph = ({ spec }) =>
-    spec && html`<${Graph} tasks=${spec.tasks} steps=${run.steps} selected=${selected.task} />`;
+    spec && html`<${Graph} spec=${spec} steps=${run.steps} selected=${selected.task} query=${query} />`;
   return html`
     ${(failed || run.status === "failed") && html`<${Cause} run=${run} failures=${failures} />`}
     <${PendingApprovals} run=${run} />

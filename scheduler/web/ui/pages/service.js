@@ -107,6 +107,7 @@ const History = ({ service }) => html`<${Card}>
     empty="No instance has been replaced yet." />
 <//>`;
 
+/** @param {Props<{ service: Schemas["ServiceView"] }>} props */
 function Spec({ service, query }) {
   const withSpec = useFetch(api(["jobs", service.tenant, service.name], { with_spec: true }), service.version);
   const runs = [...service.instances, ...service.history].map(({ run, version }) => ({ id: run, version }));

@@ -14,6 +14,7 @@ import { COSTS, JOB, Notes, WINDOWS, counts } from "./jobs.js";
 const COLUMNS = [JOB, WINDOWS, { name: "Count", width: "8rem", cell: (job) => counts(job, "pending") }, ...COSTS];
 
 export function StartRepair({ tenant, job, window, label }) {
+  /** @type {ApiPath} */
   const parts = ["jobs", tenant, job, "repair"];
   const start = async (values) => navigate(batchLink((await request("POST", api(parts), { ...values, window })).id));
   return html`<${Action} label=${label} kind="primary" title="Repair ${tenant}/${job} ${window}" perform=${start}>

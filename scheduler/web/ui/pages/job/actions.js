@@ -20,7 +20,7 @@ const ENCODERS = {
 /** The name of the form field that forces a run. No parameter can have this name. */
 const FORCE = ":force";
 
-const target = (job, ...rest) => api(["jobs", job.tenant, job.name, ...rest]);
+const target = ({ tenant, name }, action) => api(action ? ["jobs", tenant, name, action] : ["jobs", tenant, name]);
 
 function Param({ param: { name, kind, description, options, default: defaultValue } }) {
   const hints = [
@@ -35,6 +35,7 @@ function Param({ param: { name, kind, description, options, default: defaultValu
   return html`<${Field} ...${field}>${["", ...choices].map((text) => html`<option value=${text}>${text}</option>`)}<//>`;
 }
 
+/** @param {Props<{ job: Schemas["JobView"] }>} props */
 export function Start({ job, params }) {
   const start = async ({ [FORCE]: force, ...values }) => {
     const encode = ({ name, kind }) => [name, (ENCODERS[kind] ?? String)(values[name])];
@@ -61,6 +62,7 @@ const PauseFields = () => html`
   <${Field} label="Reason" name="note" />
   <${Field} label="Until" name="until" type="datetime-local" hint="Leave empty to resume manually." />`;
 
+/** @param {Props<{ job: Schemas["JobView"] }>} props */
 export function Pause({ job }) {
   if (job.pause || !job.enabled) return html`<${Action} key="resume" label="Resume" perform=${() => resume(job)} />`;
   return html`<${Action} label="Pause" title="Pause ${job.name}" perform=${(values) => pause(job, values)}>
@@ -87,6 +89,7 @@ function backfill(job, { from, until, ...rest }) {
   return request("POST", target(job, "backfills"), { from_ms: Date.parse(from), until_ms: Date.parse(until), ...rest });
 }
 
+/** @param {Props<{ job: Schemas["JobView"] }>} props */
 export function Backfill({ job }) {
   const start = async (values) => {
     const { id } = await backfill(job, values);
@@ -97,11 +100,14 @@ export function Backfill({ job }) {
   <//>`;
 }
 
-/** The form fields, with a preview of the runs that they would start. */
+/**
+ * The form fields, with a preview of the runs that they would start.
+ * @param {Props<{ job: Schemas["JobView"] }>} props
+ */
 function BackfillFields({ job }) {
-  const [{ dates: planned, note, error }, setPlan] = useState({});
+  const [{ dates: planned, note, error }, setPlan] = useState({ dates: null, note: null, error: null });
   const dates = planned?.map((date) => date.logical_date_ms);
-  const latest = useRef();
+  const latest = useRef(null);
   const preview = async ({ target: { form } }) => {
     const values = (latest.current = formValues(form));
     const plan = form.checkValidity()

@@ -26,6 +26,7 @@ const COLUMNS = [
 
 export const hasEvents = (spec) => /^events:/m.test(spec?.yaml ?? "");
 
+/** @param {Props<{ job: Schemas["JobView"] }>} props */
 export function Events({ job }) {
   const live = useLive(api(["jobs", job.tenant, job.name, "events"]));
   const { waiting, wait_reason } = live.data ?? {};

@@ -91,7 +91,7 @@ function moveFocus(event) {
 }
 
 export function Grid({ grid, rows }) {
-  const box = useRef();
+  const box = useRef(null);
   const [first, last, onScroll] = useVirtualRows(ROW_PX, VISIBLE_ROWS);
   const annotate = (column) => ({
     ...column,

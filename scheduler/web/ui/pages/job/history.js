@@ -13,9 +13,10 @@ import { Grid, failuresOf } from "./grid.js";
 const RUNS_DEFAULT = 30;
 const SIZES = { "": `${RUNS_DEFAULT} runs`, more: "100 runs" };
 
-export const useGrid = (parts, { tab, runs, before }) =>
+export const useGrid = ([, tenant, job], { tab, runs, before }) =>
   useLive(
-    (!tab || tab === "charts") && api([...parts, "grid"], { page_size: runs ? 100 : RUNS_DEFAULT, page_token: before }),
+    (!tab || tab === "charts") &&
+      api(["jobs", tenant, job, "grid"], { page_size: runs ? 100 : RUNS_DEFAULT, page_token: before }),
   );
 
 export function History({ live, query }) {

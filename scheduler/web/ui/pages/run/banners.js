@@ -2,8 +2,9 @@
 
 import { Message } from "../../components/basics.js";
 import { useLog } from "../../components/log.js";
+import { linkFrame } from "../../components/source.js";
 import { toPlainText } from "../../components/terminal.js";
-import { plural, taskName, timestamp } from "../../format.js";
+import { attemptResult, plural, taskName, timestamp } from "../../format.js";
 import { html } from "../../ui.js";
 
 const LAST_LINES = 4;
@@ -13,10 +14,14 @@ const NAMES_MAX = 8;
 export const FAILURES_MAX = 100;
 
 /** Shows the tail of both streams, merged by time. Many programs warn on stderr but print errors on stdout. */
-export function LastLines({ source }) {
+export function LastLines({ source, hasLinks = false }) {
   const { lines } = useLog(source, { tail_lines: LAST_LINES });
   const shown = lines.slice(-2 * LAST_LINES);
-  return shown.length > 0 && html`<pre>${shown.map((line) => toPlainText(line.text).slice(0, 400)).join("\n")}</pre>`;
+  const render = (line, row) => {
+    const text = toPlainText(line.text).slice(0, 400);
+    return [row > 0 && "\n", (hasLinks && linkFrame(text, source)) || text];
+  };
+  return shown.length > 0 && html`<pre>${shown.map(render)}</pre>`;
 }
 
 function OtherFailures({ tasks }) {
@@ -29,14 +34,15 @@ function OtherFailures({ tasks }) {
 
 export function Cause({ run, failures: [task, ...others] }) {
   const attempt = task?.attempts.at(-1);
+  const cause = attempt && task.reason?.exit_code ? attemptResult(attempt) : (task ?? run).reason?.text;
   const isTolerated = run.steps.some((step) => step.tolerated && step.name === task?.name);
   return html`<section class="note ${isTolerated ? "wait" : "bad"}" aria-label="Failure cause">
-    <b>${isTolerated && "Tolerated failure of "}${task ? taskName(task) : "Run"}: ${(task ?? run).reason?.text}</b>
+    <b>${isTolerated && "Tolerated failure of "}${task ? taskName(task) : "Run"}: ${cause}</b>
     ${attempt && ` on ${attempt.node}, after ${plural(attempt.number, "attempt")}.`}
     ${run.blocked_jobs.length > 0 && ` This blocks ${run.blocked_jobs.join(", ")}.`}
     ${
       attempt &&
-      html`<${LastLines} source=${{ run: run.id, task: task.name, index: task.index, attempt: attempt.number }} />`
+      html`<${LastLines} hasLinks source=${{ run: run.id, task: task.name, index: task.index, attempt: attempt.number }} />`
     }
     ${others.length > 0 && html`<${OtherFailures} tasks=${others} />`}
   </section>`;
@@ -55,6 +61,7 @@ function waitReason({ disconnection, wait }, run) {
   return wait?.kind === "dependency" && run.state !== "waiting" ? null : wait?.text;
 }
 
+/** @param {Props<{ run: Schemas["RunView"] }>} props */
 export function Waits({ run }) {
   const waiting = run.steps.filter((step) => waitReason(step, run));
   return (
@@ -68,6 +75,7 @@ export function Waits({ run }) {
   );
 }
 
+/** @param {Props<{ run: Schemas["RunView"] }>} props */
 export function Warnings({ run }) {
   const steps = run.steps.filter((step) => step.warning);
   if (steps.length === 0) return null;

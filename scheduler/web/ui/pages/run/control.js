@@ -14,6 +14,7 @@ const nameOf = ({ task, index, value }) => taskName({ name: task, index, value, 
 const keyOf = ({ task, index }) => `${task}[${index}]`;
 const clipped = (text) => html`<span title=${text}>${text || "–"}</span>`;
 
+/** @param {Props<{ run: Schemas["RunView"] }>} props */
 function Buttons({ run, approval }) {
   const { task, index, role, message } = approval;
   const decide = (verb, comment) =>
@@ -26,7 +27,10 @@ function Buttons({ run, approval }) {
   return html`<div class="tools">${button("Reject", "danger")}${button("Approve", "primary")}</div>`;
 }
 
-/** One banner for each of the first few pending approvals. */
+/**
+ * One banner for each of the first few pending approvals.
+ * @param {Props<{ run: Schemas["RunView"] }>} props
+ */
 export function PendingApprovals({ run }) {
   const pending = run.approvals.filter(({ status }) => status === "pending");
   return pending.slice(0, BANNERS_MAX).map(
@@ -71,7 +75,10 @@ const childColumns = ({ tenant }) => [
 const card = (title, columns, items) =>
   items.length > 0 && html`<${Card} title=${title}><${Table} label=${title} columns=${columns} items=${items} /><//>`;
 
-/** The approvals that have no banner, and the child runs. Pending approvals come first in the response. */
+/**
+ * The approvals that have no banner, and the child runs. Pending approvals come first in the response.
+ * @param {Props<{ run: Schemas["RunView"] }>} props
+ */
 export function ControlTasks({ run }) {
   const approvals = run.approvals.filter(({ status }, position) => status !== "pending" || position >= BANNERS_MAX);
   return html`${card("Approvals", approvalColumns(run), approvals)}

@@ -1,11 +1,13 @@
-// The outputs, the rendered command and the resource usage of a task.
+// The outputs, the rendered command, the source and the resource usage of a task.
 
 import { api } from "../../api.js";
 import { Empty, Loaded, Properties } from "../../components/basics.js";
+import { Source } from "../../components/source.js";
 import { UsageCharts } from "../../components/usage-charts.js";
 import { amount, bytes, duration, shellQuote } from "../../format.js";
 import { useFetch, useLive } from "../../live/hooks.js";
 import { html } from "../../ui.js";
+import { PREVIEW, RESULT, Result } from "./result.js";
 
 const NO_SAMPLES =
   "No samples. They are taken about every 10 seconds on nodes with cgroups or Docker, and are lost when the leader changes.";
@@ -14,12 +16,18 @@ const Entries = ({ entries }) => html`<dl class="entries">
   ${entries.map(({ name, value }) => html`<div><dt>${name}</dt><dd><pre>${value}</pre></dd></div>`)}
 </dl>`;
 
+/** @param {Props<{ task: Schemas["TaskView"], attempt: Schemas["AttemptView"] }>} props */
 export function Outputs({ task, attempt }) {
   if (attempt !== task.attempts.at(-1)) return html`<${Empty} text="Only the latest attempt has outputs." />`;
-  const entries = Object.entries(task.outputs).map(([name, values]) => ({ name, value: values.join("\n") }));
+  const hasResult = RESULT in task.outputs;
+  const entries = Object.entries(task.outputs)
+    .filter(([name]) => !(hasResult && [RESULT, PREVIEW].includes(name)))
+    .map(([name, values]) => ({ name, value: values.join("\n") }));
   for (const [name, { count }] of Object.entries(task.large_outputs)) {
     entries.push({ name, value: `${count} values; print them with "berth run output"` });
   }
+  if (hasResult)
+    return html`<${Result} task=${task} />${entries.length > 0 && html`<${Entries} entries=${entries} />`}`;
   if (entries.length) return html`<${Entries} entries=${entries} />`;
   return html`<${Empty} text=${"No outputs. They appear when a task writes `key=value` to `$BERTH_OUTPUT` and succeeds."} />`;
 }
@@ -37,6 +45,16 @@ export function Command({ source: { run, ...attempt } }) {
       <${Entries} entries=${entries} />`;
   };
   return html`<${Loaded} from=${useFetch(api(["runs", run, "command"], attempt))}>${content}<//>`;
+}
+
+/** The source of the run's version, opened at the task's function. */
+export function TaskSource({ source: { run, ...selected }, version, attempt, query }) {
+  const withSpec = useFetch(api(["runs", run], { with_spec: true }), version);
+  const { data } = useFetch(attempt && api(["runs", run, "command"], selected));
+  const command = data && [...data.command, ...data.settings.map(({ value }) => value)].join(" ");
+  const content = ({ spec }) =>
+    spec && html`<${Source} spec=${spec} version=${version} command=${command} query=${query} />`;
+  return html`<${Loaded} from=${withSpec}>${content}<//>`;
 }
 
 export function Resources({

@@ -1,29 +1,31 @@
 // One task of a run: its attempts, its progress, and a panel with its log or other details.
 
-import { api, request } from "../../api.js";
-import { Action } from "../../components/action.js";
-import { Bar, Card, Empty, Loaded, Tabs } from "../../components/basics.js";
+import { api } from "../../api.js";
+import { Bar, Card, Empty, Loaded, Message, Tabs } from "../../components/basics.js";
 import { Log } from "../../components/log.js";
 import { bytes, duration, isControlTask, number, taskName } from "../../format.js";
 import { useLive } from "../../live/hooks.js";
 import { navigate, withQuery } from "../../router.js";
 import { html, useEffect, useRef } from "../../ui.js";
+import { TaskActions } from "./actions.js";
 import { Files } from "./files.js";
-import { Command, Outputs, Resources } from "./panels.js";
+import { Command, Outputs, Resources, TaskSource } from "./panels.js";
 
 const PANELS = new Map([
   ["", { title: "Log", view: Log }],
   ["outputs", { title: "Outputs", view: Outputs }],
+  ["source", { title: "Source", view: TaskSource }],
   ["command", { title: "Command", view: Command }],
   ["files", { title: "Files", view: Files }],
   ["resources", { title: "Resources", view: Resources }],
 ]);
 const TABS = Object.fromEntries([...PANELS].map(([name, { title }]) => [name, title]));
 
+/** @param {Props<{ run: Schemas["RunView"] }>} props */
 export function Task({ run, selected, query }) {
   const tasks = useLive(api(["runs", run.id, "tasks"], { ...selected, with_outputs: true }));
   const task = tasks.data?.items[0];
-  const anchor = useRef();
+  const anchor = useRef(null);
   useEffect(() => {
     if (tasks.data && location.hash === "#task") anchor.current.parentNode.scrollIntoView({ block: "nearest" });
   }, [Boolean(tasks.data)]);
@@ -33,7 +35,7 @@ export function Task({ run, selected, query }) {
   const measured = usage.data?.items[0];
   const progress = measured?.progress ?? attempt?.progress;
   const memory = measured?.usage?.memory_peak_bytes ?? attempt?.memory_peak_bytes;
-  const retry = () => request("POST", api(["runs", run.id, "retry"]), { from: [selected.task] });
+  const step = run.steps.find(({ name }) => name === selected.task);
   const choose = (event) => navigate(withQuery({ ...selected, attempt: event.target.value, at: "" }));
   const tools = html`
     ${memory > 0 && html`<span class="dim">Peak memory ${bytes(memory)}</span>`}
@@ -46,27 +48,35 @@ export function Task({ run, selected, query }) {
         )}
       </select>`
     }
-    ${
-      run.state === "ended" &&
-      html`<${Action} label="Retry from here" title="Retry from ${selected.task}" perform=${retry}>
-        <p>This reruns the step and all downstream steps, even those that succeeded.</p>
-      <//>`
-    }`;
+    ${step && tasks.data && html`<${TaskActions} key=${JSON.stringify(selected)} run=${run} step=${step} task=${task} />`}`;
   const source = { run: run.id, ...selected, attempt: attempt?.number };
   const panel = PANELS.get(query.panel) ?? PANELS.get("");
   const hasNoNode = task && isControlTask(task);
   const content = () =>
-    attempt || (hasNoNode && panel.view === Outputs)
+    attempt || panel.view === TaskSource || (hasNoNode && panel.view === Outputs)
       ? html`<${panel.view} key=${JSON.stringify([source, query.at])} source=${source} query=${query}
-          task=${task} attempt=${attempt} />`
+          task=${task} attempt=${attempt} version=${run.version} />`
       : html`<${Empty} text=${hasNoNode ? "This task runs on no node, so it has only outputs." : "This task has not started."} />`;
   return html`<${Card} title="${panel.title} of ${task ? taskName(task) : selected.task}" tools=${tools}>
     <div ref=${anchor} />
     <${Tabs} name="panel" value=${query.panel} choices=${TABS} />
+    ${step && html`<${Outcome} step=${step} task=${task} />`}
     ${progress && html`<${Progress} ...${progress} />`}
     <${Warnings} outputs=${task?.outputs} />
     <${Loaded} from=${tasks}>${content}<//>
   <//>`;
+}
+
+/**
+ * Says who marked a task, or why it was skipped.
+ * @param {{ step: Schemas["StepView"], task?: Schemas["TaskView"] }} props
+ */
+function Outcome({ step, task }) {
+  if (step.mark) return html`<p class="note idle"><b>Marked by <bdi>${step.mark.by}</bdi>:</b> ${step.mark.note}</p>`;
+  // A task that skipped itself gives its reason as a progress note.
+  const hasOwnReason = task?.attempts.at(-1)?.progress?.note;
+  if ((task?.reason?.kind ?? step.state) !== "skipped" || !step.skip_cause || hasOwnReason) return null;
+  return html`<p class="note idle"><b>Skipped:</b> <${Message} text=${step.skip_cause} /></p>`;
 }
 
 // What a transfer skipped or altered. Its log has the complete list.

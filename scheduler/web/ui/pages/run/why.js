@@ -47,6 +47,7 @@ function Step({ step, why }) {
   <//>`;
 }
 
+/** @param {Props<{ run: Schemas["RunView"] }>} props */
 export function Why({ run }) {
   const isWaiting = run.steps.some((step) => step.ready > 0);
   const period = Math.floor(useNow(isWaiting) / POLL_INTERVAL_MS);

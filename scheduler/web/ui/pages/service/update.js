@@ -8,6 +8,7 @@ import { Promote, isStopped } from "./actions.js";
 
 const STAGES = { good: "updated", busy: "in progress", bad: "failing", idle: "not updated" };
 
+/** @param {Props<{ service: Schemas["ServiceView"] }>} props */
 export function Failure({ title, service, failure }) {
   const instance = [...service.instances, ...service.history].find(({ run }) => run === failure.run);
   const attempt = failure.attempt ?? instance?.attempt;
@@ -26,6 +27,7 @@ function stage(instances) {
   return updated.state === "ready" && instances.length === 1 ? "good" : "busy";
 }
 
+/** @param {Props<{ service: Schemas["ServiceView"] }>} props */
 function Progress({ service, title }) {
   const indexes = [...Map.groupBy(service.instances, ({ name }) => name)].map(([name, all]) => [name, stage(all)]);
   const count = (kind) => indexes.filter(([, other]) => other === kind).length;
@@ -42,6 +44,7 @@ function Progress({ service, title }) {
   </div><//>`;
 }
 
+/** @param {Props<{ service: Schemas["ServiceView"] }>} props */
 export function Update({ service }) {
   if (isStopped(service)) return null;
   const { state, version, stable_version, failure } = service.update;
