@@ -1,9 +1,10 @@
-//! `cargo xtask lint`: checks the formatting, the dependency graph and clippy's lints.
+//! `cargo xtask lint`: checks the formatting, the dependency graph, clippy's lints and the web UI.
 //!
 //! These checks are not part of `cargo xtask test`, so that a newer clippy cannot fail a user's tests.
 
 mod features;
 mod layers;
+mod web_ui;
 
 use anyhow::{Result, ensure};
 
@@ -12,11 +13,12 @@ use crate::connect;
 
 type Check = fn() -> Result<()>;
 
-const CHECKS: [(&str, Check); 4] = [
+const CHECKS: [(&str, Check); 5] = [
     ("formatting", check_formatting),
     ("layers", layers::check),
     ("features", features::check),
     ("clippy", run_clippy),
+    ("web UI", web_ui::check),
 ];
 
 /// Runs all checks, even if one fails.

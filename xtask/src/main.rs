@@ -28,7 +28,7 @@ usage: cargo xtask COMMAND
       --step NAME            select only the steps whose name contains NAME, from any suite if none is named
       --install              install missing system packages with sudo (implied when running as root)
       --long                 run much larger versions of the tests; this takes hours
-  lint                       check the formatting, the dependency graph and clippy's lints
+  lint                       check the formatting, the dependency graph, clippy's lints and the web UI
   setup [--install] [SUITE]  prepare for running `cargo test` directly, and leave a Docker engine running
   setup --stop               stop that engine
   guest [--test NAME | PROGRAM] [ARG..]

@@ -23,3 +23,4 @@ mod rest;
 pub use auth::LoginMethods;
 pub use config::{CertificateFiles, Config, Error};
 pub use listener::{Listener, WebUi};
+pub use openapi::document as openapi_document;

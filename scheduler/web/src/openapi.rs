@@ -23,7 +23,8 @@ pub(crate) async fn get() -> impl IntoResponse {
     ([(CONTENT_TYPE, JSON)], DOCUMENT.as_str())
 }
 
-fn document() -> Value {
+/// Returns the OpenAPI document of the REST API.
+pub fn document() -> Value {
     let mut schemas = Schemas::default();
     let mut paths = gateway_paths::paths(&mut schemas);
     for route in ROUTES {
