@@ -169,8 +169,8 @@ impl Preloader {
     }
 }
 
-/// Moves a preloader from a task's cgroups to its parking. It is frozen first, because a system call that is in progress
-/// could go on allocating memory outside the task's limit.
+/// Moves a preloader from a task's cgroups to those for idle preloaders. It is frozen first, because a system call
+/// in progress could go on allocating memory outside the task's limit.
 pub(crate) fn park(pid: Pid, task: &CgroupSet, preload: &PreloadSpec) -> io::Result<()> {
     task.freeze(true)?;
     let deadline = Instant::now() + FREEZE_TIMEOUT;

@@ -18,7 +18,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const PRELOADER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of idle shims. Each uses two file descriptors.
 const MAX_IDLE_SHIMS: usize = 256;
-/// A tenant with this many idle preloaders loses one for each new one. Runs that take turns need more than one.
+/// A new preloader evicts its tenant's oldest idle one if at least this many are idle. Interleaved runs need several.
 const SPARE_PRELOADERS: usize = 3;
 
 /// Identifies the tasks that can follow each other in one shim.

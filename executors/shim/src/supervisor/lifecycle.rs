@@ -238,8 +238,8 @@ impl Shim<'_> {
             supervisor.kill_survivors();
             return Ok(false);
         }
-        let is_sealed = !supervisor.had_exec_session();
-        let Some(preloader) = &mut self.preloader else { return Ok(is_sealed) };
+        let had_no_session = !supervisor.had_exec_session();
+        let Some(preloader) = &mut self.preloader else { return Ok(had_no_session) };
         let is_intact = supervisor.has_parked_preloader()
             && matches!(record.outcome, Outcome::Exited(_) | Outcome::Signaled(_))
             && !record.stopped
@@ -247,7 +247,7 @@ impl Shim<'_> {
             && self.warm.as_ref().is_some_and(WarmSandbox::has_empty_ipc);
         // The supervisor may have a thread, and the shim must be single-threaded when it forks.
         drop(supervisor);
-        Ok(is_sealed && is_intact && preloader.release(spec))
+        Ok(had_no_session && is_intact && preloader.release(spec))
     }
 }
 

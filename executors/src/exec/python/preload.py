@@ -83,7 +83,7 @@ def has_project_modules():
 
 
 def import_all(modules, channel):
-    """Returns the environment variables that the modules looked for in vain, each with its module."""
+    """Returns the unset environment variables that the modules looked up, each with its module."""
     missing, environ = {}, type(os.environ)
     lookup = environ.__getitem__
 
