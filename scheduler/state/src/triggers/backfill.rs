@@ -94,7 +94,7 @@ pub(super) fn advance_backfill(
 /// Updates the backfill that a run belongs to, if any, after the run has finished, or was retried or adopted.
 pub(crate) fn track_backfill_run(cx: &mut Change<'_>, handle: RunHandle) {
     let run = cx.state.run(handle);
-    let (RunCause::Backfill { id, .. }, date) = (run.cause, run.logical_date) else { return };
+    let (RunCause::Backfill { id, round }, date) = (run.cause, run.logical_date) else { return };
     let progress = match run.state {
         RunState::Ended { reason: EndReason::Succeeded, .. } => DateState::Succeeded,
         RunState::Ended { reason: EndReason::Skipped(_), .. } => DateState::Skipped,
@@ -102,6 +102,8 @@ pub(crate) fn track_backfill_run(cx: &mut Change<'_>, handle: RunHandle) {
         RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => DateState::Running,
     };
     update_backfill(cx, id, |backfill| {
+        // An adopted run can be from a round that the backup lacks. Repeating that round would reuse the run's ID.
+        backfill.round = backfill.round.max(round);
         let dates = Arc::make_mut(&mut backfill.dates).iter_mut();
         dates.filter(|(other, _)| *other == date).for_each(|(_, state)| *state = progress);
     });

@@ -9,6 +9,7 @@ use berth_types::model::{BatchState, DateState};
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
+use crate::recovery::tests::original::OriginalCluster;
 use crate::testing::{Cluster, every, submit};
 
 fn job() -> JobSpec {
@@ -60,6 +61,25 @@ fn backfill_runs_in_order_with_bounded_parallelism() {
     end_first(&mut cluster, job, node, EndReason::Succeeded);
     assert_eq!(cluster.state.tables().batches().get(&id).unwrap().state, BatchState::Succeeded);
     assert!(matches!(backfill(&mut cluster, &[], 1), Reply::Rejected(Rejection::Invalid(_))));
+}
+
+#[test]
+fn backfill_resumes_after_a_restore_that_lost_a_round() {
+    let mut original = OriginalCluster::new();
+    let Reply::Submitted { job, .. } = original.cluster.execute(submit(job(), None)) else { panic!() };
+    let Reply::BatchStarted { id } = backfill(&mut original.cluster, &[10], 1) else { panic!() };
+    let resume = || Command::ControlBatch { id, action: BatchAction::Resume };
+    end_first(&mut original.cluster, job, NodeHandle(0), EndReason::FailedExit(1));
+    original.save();
+    original.cluster.execute(resume());
+    let run = original.cluster.active()[0];
+    original.finish(run, (0, 0), 0, EndReason::FailedExit(1));
+
+    let mut restored = original.restore(&[0, 1]).resumed();
+    assert!(restored.state.has_run(original.cluster.state.run(run).id));
+    assert!(active(&restored, job).is_empty());
+    assert_eq!(restored.execute(resume()), Reply::Done);
+    assert_eq!(active(&restored, job), [10]);
 }
 
 #[test]
