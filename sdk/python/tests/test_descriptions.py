@@ -60,7 +60,8 @@ def test_preview_does_not_call_repr() -> None:
     [
         (KeyError("CHF"), "KeyError: 'CHF'"),
         (AssertionError(), "AssertionError"),
-        (ValueError("bad token " + "s" * 9000), "ValueError: bad token ..."),
+        (ValueError("a long secret " * 900), "ValueError: ... (see the log)"),
+        (ValueError("bad key\n" + "a long secret " * 900), "ValueError: bad key ... (see the log)"),
         (berth.Skip("no new files"), "no new files"),
     ],
 )

@@ -169,8 +169,9 @@ class _Project:
         results = outcome.result.results
         if not outcome.success:
             failed = (one for one in results if one.status not in ("success", "pass", "warn", "skipped"))
-            messages = (f"{one.node.name}: {' '.join(str(one.message).split())}" for one in failed)
-            raise DbtError("; ".join(messages) or "`dbt build` has failed")
+            # Spaces within a line stay, because a secret is masked only if it is unchanged.
+            messages = (re.sub(r"\s*\n\s*", " ", f"{one.node.name}: {one.message}") for one in failed)
+            raise DbtError(";\n".join(messages) or "`dbt build` has failed")
         return {one.node.unique_id for one in results if one.node.resource_type != "operation"}
 
     def duckdb_file(self) -> Path | None:

@@ -43,24 +43,20 @@ def report(error: BaseException, root: str) -> int:
         sys.stdout.flush()
         signal.signal(error.signal_number, signal.SIG_DFL)
         signal.raise_signal(error.signal_number)
-    _set_note(_summarize(error))
+    # Unlike `str`, this survives a `__str__` that raises.
+    _set_note(str(TracebackException(type(error), error, None)), type(error).__name__)
     if hint := _explain_missing(error, root):
         print(hint, file=sys.stderr)
     return 1
 
 
-def _summarize(error: BaseException) -> str:
-    # Unlike `str`, this survives a `__str__` that raises.
-    message = str(TracebackException(type(error), error, None)).strip()
-    return f"{type(error).__name__}: {message}" if message else type(error).__name__
-
-
-def _set_note(text: str) -> None:
+def _set_note(text: str, kind: str = "") -> None:
     """Sets the attempt's progress note, which lists and notifications show with its result (ADR 158)."""
     if len(text) > _NOTE_CHARS_MAX:
-        # The node masks the note and then shortens it. It would not recognize half of a token.
-        text = text[:_NOTE_CHARS_MAX].rpartition(" ")[0] + " ..."
-    datagram = json.dumps({"note": text}, ensure_ascii=False).encode(errors="replace")
+        # The node masks each line of a secret, and would not recognize a part of one.
+        text = text[:_NOTE_CHARS_MAX].rpartition("\n")[0] + " ... (see the log)"
+    note = ": ".join(filter(None, (kind, text.strip())))
+    datagram = json.dumps({"note": note}, ensure_ascii=False).encode(errors="replace")
     # The log has the same text, so a failure here must not replace the task's own.
     with suppress(KeyError, OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
         sender.sendto(datagram, os.environ["BERTH_SOCK"])
