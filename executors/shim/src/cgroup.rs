@@ -174,9 +174,10 @@ impl CgroupSet {
 
     /// Lowers the memory limit, if there is one, by a number of bytes.
     pub(crate) fn lower_memory_limit(&self, bytes: u64) -> io::Result<()> {
-        let Some(limit) = self.memory_limit() else { return Ok(()) };
+        let file = self.file("memory", "memory.max", "memory.limit_in_bytes");
+        let Ok(limit) = read_small(&file)?.trim().parse::<u64>() else { return Ok(()) };
         let lowered = limit.saturating_sub(bytes).to_string();
-        fs::write(self.file("memory", "memory.max", "memory.limit_in_bytes"), &lowered)?;
+        fs::write(file, &lowered)?;
         // Cgroup v1 also limits the sum of memory and swap, if it accounts for swap.
         let with_swap = self.v1.get("memory").map(|cgroup| cgroup.join("memory.memsw.limit_in_bytes"));
         with_swap.filter(|file| file.exists()).map_or(Ok(()), |file| fs::write(file, lowered))

@@ -22,7 +22,7 @@ fn sample_spec() -> LaunchSpec {
             variables: Vec::new(),
             read_only_paths: Vec::new(),
         }),
-        preload: Some(super::PreloadSpec {
+        preload: Some(PreloadSpec {
             command: vec!["python3".into()],
             environment: vec![("A".into(), "b=c".into())],
             secrets_root: "/secrets".into(),

@@ -83,9 +83,16 @@ def has_project_modules():
 
 
 def import_all(modules, channel):
-    """Returns the unset environment variables that the modules looked up, each with its module."""
+    """Returns the unset environment variables that the modules looked up, each with its module.
+
+    The key `None` stands for a module that has listed all variables.
+    """
     missing, environ = {}, type(os.environ)
-    lookup = environ.__getitem__
+    lookup, listing = environ.__getitem__, environ.__iter__
+
+    def recording_listing(self):
+        missing.setdefault(None, name)
+        return listing(self)
 
     def recording_lookup(self, key):
         try:
@@ -94,7 +101,7 @@ def import_all(modules, channel):
             missing.setdefault(os.fsdecode(key), name)
             raise
 
-    environ.__getitem__ = recording_lookup
+    environ.__getitem__, environ.__iter__ = recording_lookup, recording_listing
     try:
         for name in modules:
             import_checked(name)
@@ -104,7 +111,7 @@ def import_all(modules, channel):
         sys.excepthook(*sys.exc_info())
         message = f"importing `{name}` raised {type(error).__name__}: {error}"
     else:
-        environ.__getitem__ = lookup
+        environ.__getitem__, environ.__iter__ = lookup, listing
         for generator in sorted(set(shared_generators()) - RESEEDED):
             warn(f"`{generator}` is preloaded, so it gives every task the same random numbers unless it is seeded")
         return missing
@@ -179,6 +186,9 @@ def become_task(stdout, stderr, request, missing):
             f"berth: `{missing[name]}` reads {name} when it is imported, but preloaded modules get neither "
             "secrets nor BERTH_ variables; remove it from `preload`"
         )
+    secrets = [name for name in variables if name not in os.environ and not name.startswith("BERTH_")]
+    if secrets and None in missing:
+        warn(f"`{missing[None]}` listed the environment when it was preloaded, and did not see {min(secrets)}")
     os.environ.update(variables)
     os.chdir(directory)
     sys.path_importer_cache.clear()
