@@ -102,7 +102,9 @@ def test_path_dependency_must_be_uploaded(runner: Runner) -> None:
 def test_own_package_is_installed(runner: Runner, others: dict[str, str]) -> None:
     package = "from importlib.metadata import version\nVERSION = version('shop')\ndef main(): print(VERSION)"
     files = {
-        "pyproject.toml": project("shop", "six", "berth", rest=f"scripts.shop = 'shop:main'\n{BACKEND}"),
+        "pyproject.toml": project(
+            "shop", "six", "berth", "berth-scheduler", rest=f"scripts.shop = 'shop:main'\n{BACKEND}"
+        ),
         "src/shop/__init__.py": package,
         "flows.py": "import shop, subprocess\n" + flows("own", "subprocess.getoutput('shop')"),
     }

@@ -1,6 +1,7 @@
 """Resolves as a client and installs as a node, without a cluster."""
 
 import subprocess
+import zipfile
 from pathlib import Path
 from typing import Any
 
@@ -127,3 +128,26 @@ def test_export_must_match_its_lock(tmp_path: Path, lock: dict[str, str]) -> Non
         with pytest.raises(DependencyError, match="disagree about six"):
             resolve(write(tmp_path, {"requirements.txt": stale}))
     assert "six==1.15.0" in resolve(write(tmp_path, {"requirements.txt": "six==1.15.0"}))
+
+
+@pytest.mark.parametrize("is_locked", [False, True])
+def test_sdk_wheel_stays_on_the_client(tmp_path: Path, is_locked: bool) -> None:
+    sdk = tmp_path / "berth_scheduler-1-py3-none-any.whl"
+    with zipfile.ZipFile(sdk, "w") as wheel:
+        metadata = "Metadata-Version: 2.1\nName: berth-scheduler\nVersion: 1\n"
+        wheel.writestr("berth_scheduler-1.dist-info/METADATA", metadata)
+    manifest = project(
+        "p", "six", "berth-scheduler", rest=f"[tool.uv.sources]\nberth-scheduler.path = '{sdk}'"
+    )
+    root = write(tmp_path / "p", {"pyproject.toml": manifest, ".berth/run.py": ""})
+    if is_locked:
+        Uv()("lock", cwd=root)
+    pins = resolve(root)
+    assert "six==" in pins and "berth" not in pins
+    sdk.unlink()
+    install(root, pins, tmp_path / "venv", Uv(), editable=True)
+
+
+def test_unrelated_berth_package_is_never_installed(tmp_path: Path) -> None:
+    with pytest.raises(DependencyError, match="unrelated project"):
+        installed(tmp_path, "berth==0\n")

@@ -78,7 +78,7 @@ def test_example_passes_its_own_test(cluster: Cluster, tmp_path: Path) -> None:
 
 def test_version_is_that_of_the_workspace() -> None:
     assert (
-        version("berth")
+        version("berth-scheduler")
         == tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     )
 

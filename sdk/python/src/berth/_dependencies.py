@@ -26,6 +26,8 @@ from urllib.parse import unquote
 
 PYPROJECT = "pyproject.toml"
 REQUIREMENTS = "requirements.txt"
+_SDK_NAMES = ("berth-scheduler", "berth")
+"""The SDK's distribution, and its import name, which is an unrelated project on PyPI (ADR 160)."""
 _PYTHON_MINORS = range(9, 15)
 """The versions of Python 3 that pins cover if the project does not say, as far as its packages allow."""
 _EXPORT_COMMANDS = {
@@ -183,7 +185,8 @@ class Resolver:
     ) -> None:
         self._root, self._declaration, self._uv = root.resolve(), declaration, uv
         self._scratch, self._is_universal = scratch, is_universal
-        self._ships_sdk = (root / ".berth").is_dir() or declaration.script == ".berth/run.py"
+        ships_sdk = (root / ".berth").is_dir() or declaration.script == ".berth/run.py"
+        self._excluded = _SDK_NAMES if ships_sdk else ()
         self._python: str | None = None
         self._inputs: list[bytes] = []
         """The content of the files that affect an installation, besides the pins."""
@@ -325,7 +328,7 @@ class Resolver:
         is_script = manifest.suffix == ".py"
         target = [f"--script={copy}"] if is_script else []
         extras, group = self._declaration.requirements, [] if is_script else ["--group=berth-task"]
-        options = [*(target or ["--no-dev"]), *(["--prune=berth"] if self._ships_sdk else [])]
+        options = [*(target or ["--no-dev"]), *(f"--prune={name}" for name in self._excluded)]
 
         def export(kept: Sequence[str], *arguments: str) -> list[str]:
             constraints = [f"--upgrade-package={line}" for line in kept]
@@ -356,9 +359,9 @@ class Resolver:
             copy.write_text(
                 re.sub(r"(?m)^(\[project]|# /// script)", bound, text, count=1) if minor else text, "utf-8"
             )
-            if self._ships_sdk:
+            for name in self._excluded:
                 with suppress(DependencyError):
-                    uv("remove", "--frozen", *target, "berth", cwd=copy.parent)
+                    uv("remove", "--frozen", *target, name, cwd=copy.parent)
             return export_with_extras(kept)
 
         if not lock.is_file():
@@ -445,7 +448,7 @@ class Resolver:
             self._scratch / f"{name}.txt" for name in ("extras", "excludes", "kept", "pins")
         )
         extras.write_text("\n".join(self._declaration.requirements))
-        excludes.write_text("berth" if self._ships_sdk else "")
+        excludes.write_text("\n".join(self._excluded))
 
         def run(kept: Sequence[str], minor: int | None) -> list[str]:
             kept_file.write_text("\n".join(kept))
@@ -587,9 +590,13 @@ def install(root: Path, pins: str, venv: Path, uv: Uv, *, editable: bool) -> Non
             index = [
                 _with_absolute_path(line, manifest.parent, directory) for line in index_options(manifest)
             ]
+        if any(line.startswith("berth==") for line in lines):
+            raise DependencyError(
+                "cannot install `berth`: it is an unrelated project; depend on the berth-scheduler wheel"
+            )
         # Those files also list the SDK and the local packages, which must never come from an index.
         excluded = [_lookup(project, "project", "name") or "" for project in projects.values()]
-        excluded += [] if any(re.match("berth[= ]", line) for line in lines) else ["berth"]
+        excluded += [name for name in _SDK_NAMES if not any(re.match(f"{name}[= ]", line) for line in lines)]
         Path(scratch, "excludes.txt").write_text("\n".join(map(str, excluded)), "utf-8")
         if remote := [line for line in lines if not _LOCAL.fullmatch(line)]:
             # The project's `override-dependencies` replace requirements, but not constraints.
@@ -662,7 +669,7 @@ def _check_export(lock: Path, requirements: Path, pyproject: Any) -> None:
     exported = {(_normalize(name), version) for name, version in _REQUIREMENT.findall(text)}
     present = {_normalize(name) for name in re.findall(r"(?m)^\w[\w.-]*", text)}
     # Some exporters omit the packaging tools.
-    missing = needed - present - {"berth", "pip", "setuptools", "wheel"}
+    missing = needed - present - {*_SDK_NAMES, "pip", "setuptools", "wheel"}
     if names := missing | {name for name, _ in exported - locked}:
         raise DependencyError(f"{REQUIREMENTS} and {lock.name} disagree about {min(names)}; {remedy}")
 
