@@ -1,9 +1,8 @@
 //! `cargo xtask dist`: builds all packages in `target/packages` (`docs/adr/0038`).
 //!
 //! ```text
-//!   binaries --> tree (bin, lib, share) --> tarball, deb, images --+--> CONTENTS, SHA256SUMS
-//!       +-----------------------------------------> line tables ---+
-//!                                                         wheel ---+
+//!   binaries --> tree (bin, lib, share) --> tarball, deb, images, wheels --+--> contents, bill of
+//!       +-------------------------------------------------> line tables ---+    materials, checksums
 //! ```
 
 mod archive;
@@ -96,10 +95,20 @@ fn build_packages(binaries: &Path) -> Result<PathBuf> {
     archive::pack(&work, &[&name], &packages.join(format!("{name}.tar.gz")))?;
     deb::build(&tree, &packages)?;
     images::build(&tree, &packages)?;
-    let wheel = build_wheel(&Venv::named("dist")?)?;
-    fs::copy(&wheel, packages.join(wheel.file_name().context("the wheel's path has no file name")?))?;
+    package_wheels(&tree, &packages)?;
     manifests::write(&packages)?;
     Ok(packages)
+}
+
+/// Writes the SDK's wheel, and a platform wheel that also contains the programs (`docs/adr/0160`).
+fn package_wheels(tree: &Path, packages: &Path) -> Result<()> {
+    let venv = Venv::named("dist")?;
+    venv.install(&["wheel==0.48.0"])?;
+    let sdk = build_wheel(&venv)?;
+    fs::copy(&sdk, packages.join(sdk.file_name().context("the wheel's path has no file name")?))?;
+    let platform = format!("manylinux_2_{}_{ARCH}", binaries::glibc_minor(&tree.join("bin"))?);
+    let mut assemble = command("bash", &["xtask/dist/wheel"]);
+    quiet(assemble.arg(venv.bin_dir().join("python")).arg(sdk).arg(platform).args([tree, packages])).map(drop)
 }
 
 /// Tests the images in a Docker engine, and all other packages in a clean Debian VM.
