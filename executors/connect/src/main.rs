@@ -52,6 +52,12 @@ fn main() -> ExitCode {
 }
 
 fn open(name: &str, hello: &Hello) -> Result<Box<dyn Connector>, Error> {
+    if matches!(name, "mssql" | "oracle") {
+        eprintln!(
+            "warning: the {name} connector is a preview that has never run against a real server; \
+             check its results with the database's own client"
+        );
+    }
     match name {
         #[cfg(feature = "cassandra")]
         "cassandra" => Ok(Box::new(cassandra::Cassandra::open(hello)?)),

@@ -75,7 +75,7 @@ fn reads_a_table_behind_a_gateway() -> Result<()> {
     let node = start_mock(&program, &workspace, json!({"responses": responses}))?;
     let gateway = start_mock(&program, &workspace, json!({"redirect": node.port}))?;
     connect(&workspace, gateway.port, "")?;
-    workspace.run("from mssql://erp/dbo.orders\nto $DIR/orders.json\n")?.expect(0, "")?;
+    workspace.run("from mssql://erp/dbo.orders\nto $DIR/orders.json\n")?.expect(0, "never run against")?;
     let rows: Value = serde_json::from_slice(&workspace.read("orders.json")?)?;
     let expected = r#"[
         {"id": 9223372036854775807, "note": "é 😀", "code": "DE", "data": "\\x00ff", "paid": true, "price": 0.5000,
