@@ -33,7 +33,7 @@ def _wrap_generator(
 
 
 class Client:
-    """A thread-safe connection to a cluster. See `AsyncClient` for the arguments."""
+    """A thread-safe connection to a cluster. See `AsyncClient` for the arguments and methods."""
 
     def __init__(
         self,

@@ -34,8 +34,10 @@ def chain(*calls: object) -> None:
 def if_(condition: object) -> Iterator[None]:
     """Skips the tasks of a `with` block unless a parameter, result, comparison or CEL string is true.
 
-    with berth.if_((count() > 1000) & ~dry_run):
-        bulk_load()
+    For example:
+
+        with berth.if_((count() > 1000) & ~dry_run):
+            bulk_load()
     """
     graph = _graph("if_")
     test = graph.condition(condition)
