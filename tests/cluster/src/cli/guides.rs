@@ -1,6 +1,7 @@
 //! Runs the guides in `docs/` as a reader would.
 //!
-//! A `yaml` block is written to the file named on its first line. In a `console` block, `$` starts a command.
+//! A `yaml` or `python` block is written to the file named on its first line.
+//! In a `console` block, `$` starts a command.
 //! The command must succeed, unless its comment names an exit code, and must print the following lines in
 //! order; `…` matches any text. A command with the comment `after a moment` is retried until it passes.
 
@@ -138,9 +139,11 @@ async fn run_guide(guide: &str, shell: &mut Shell) -> Result<()> {
     let text = fs::read_to_string(programs::repository().join("docs").join(guide))?
         .replace("127.0.7.", &shell.loopback_prefix);
     for block in text.split("```").skip(1).step_by(2) {
-        if let Some(file) = block.strip_prefix("yaml\n# ") {
+        if let Some(file) = block.strip_prefix("yaml\n# ").or_else(|| block.strip_prefix("python\n# ")) {
             let (name, content) = file.split_once('\n').context("an empty file")?;
-            fs::write(shell.dir.join(name), content)?;
+            let path = shell.dir.join(name);
+            fs::create_dir_all(path.parent().context("a file without a directory")?)?;
+            fs::write(path, content)?;
             continue;
         }
         ensure!(block.starts_with("console\n$ "), "cannot run this block: {block}");
