@@ -133,11 +133,17 @@ fn check_effect(state: &State, command: &Command, reply: &Reply) -> Result<(), S
 /// Checks that each job has succeeded once for a date, or at most once if the batch was cancelled.
 fn check_batch(state: &State, id: u64, jobs: [&str; 2], date: Timestamp) -> Result<(), String> {
     let batch = state.tables().batches().get(&id).ok_or("the batch is missing")?;
+    // A restore can lose a cancellation that a node has carried out. The batch then fails for that run.
+    let is_cancelled = |run: &Run| matches!(state.run_result(run.id), Some(EndReason::Cancelled(_)));
+    let has_lost_cancellation = batch.state == BatchState::Failed
+        && state.restore().is_some()
+        && jobs.iter().flat_map(|job| runs_of(state, job)).any(is_cancelled);
+    let result = if has_lost_cancellation { BatchState::Cancelled } else { batch.state };
     for job in jobs {
         let mut runs = runs_of(state, job);
         runs.retain(|run| run.logical_date == date);
         let successes = runs.iter().filter(|run| has_succeeded(state, run.id)).count();
-        if !matches!((batch.state, successes), (BatchState::Succeeded, 1) | (BatchState::Cancelled, 0 | 1)) {
+        if !matches!((result, successes), (BatchState::Succeeded, 1) | (BatchState::Cancelled, 0 | 1)) {
             return Err(format!("`{job}` has succeeded {successes} times for {date:?}: {batch:?} {runs:?}"));
         }
     }

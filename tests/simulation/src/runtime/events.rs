@@ -219,7 +219,7 @@ impl Event {
             Event::Build { server, .. } => 600 + server,
             Event::Fetch { server, .. } => 700 + server,
             Event::Raft { from, to, message, .. } => {
-                800 + from + 10 * to + (message.index << 32) + (message.term << 16) + (message.commit << 48)
+                (800 + from + 10 * to) ^ (message.index << 32) ^ (message.term << 16) ^ (message.commit << 48)
             }
             Event::ClockPoll { server, .. } => 720 + server,
             Event::ClockResponse { server, peer, sent, .. } => 740 + server + 10 * peer + (sent << 32),
