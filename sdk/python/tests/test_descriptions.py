@@ -62,6 +62,7 @@ def test_preview_does_not_call_repr() -> None:
         (AssertionError(), "AssertionError"),
         (ValueError("a long secret " * 900), "ValueError: ... (see the log)"),
         (ValueError("bad key\n" + "a long secret " * 900), "ValueError: bad key ... (see the log)"),
+        (SystemExit("no input file"), "no input file"),
         (berth.Skip("no new files"), "no new files"),
     ],
 )

@@ -40,9 +40,9 @@ def main(root: str) -> None:
     _raise_on_stop()
     try:
         _run(root, task_dir)
-    except SystemExit:
-        raise
     except BaseException as error:
+        if isinstance(error, SystemExit) and (error.code is None or isinstance(error.code, int)):
+            raise
         from .failure import report
 
         sys.exit(report(error, root))
@@ -110,7 +110,8 @@ def _run(root: str, task_dir: str) -> None:
     # Inline results are part of the servers' state, so the tasks of an array share 16 MiB.
     inline_max = max(256, min(16 << 10, (16 << 20) // int(os.environ["BERTH_TASK_COUNT"])))
     lines = [RESULT + files.store(result, inline_max)]
-    if lines[0].startswith(f"{RESULT}<"):
+    # A small frame or array is inline, but as Base64.
+    if lines[0].startswith(f"{RESULT}<") or '{"$bytes":' in lines[0]:
         from .preview import preview_lines
 
         lines += preview_lines(result, int(os.environ["BERTH_TASK_COUNT"]))

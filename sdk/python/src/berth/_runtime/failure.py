@@ -32,8 +32,10 @@ def report(error: BaseException, root: str) -> int:
         print(f"skipped: {error}" if error.args else "skipped", file=sys.stderr)
         _set_note(str(error))
         return SKIP_EXIT_CODE
-    if isinstance(error, CodecError):
-        print(message := f"cannot pass a value between tasks: {error}", file=sys.stderr)
+    if isinstance(error, (CodecError, SystemExit)):
+        context = "cannot pass a value between tasks: " if isinstance(error, CodecError) else ""
+        message = f"{context}{error}"
+        print(f"ERROR {message}", file=sys.stderr)
         _set_note(message)
         return 1
     print_traceback(error, root)
