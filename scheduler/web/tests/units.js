@@ -3,6 +3,7 @@ import { describe, it } from "node:test";
 
 import { windowAt } from "../ui/pages/lineage/axis.js";
 import { bands } from "../ui/pages/lineage/merge.js";
+import { formatValue } from "../ui/pages/run/value.js";
 import { diff } from "../ui/components/diff.js";
 import { itemsOf, layOut } from "../ui/components/graph/layout.js";
 import { highlight } from "../ui/components/highlight.js";
@@ -33,6 +34,9 @@ describe("modules that need no browser", () => {
       ["Traceback (most recent call last):", "error"],
       ["    log(INFO)", "error"],
       ["KeyError: 'CHF'", "error"],
+      ["the second line of its message", "error"],
+      ["flows.py:4: FutureWarning: old", "warning"],
+      ["DEBUG next", "debug"],
       ["plain", undefined],
     ];
     const log = new LogLines();
@@ -41,6 +45,29 @@ describe("modules that need no browser", () => {
       log.lines.map(({ text, level }) => [text, level]),
       lines,
     );
+  });
+
+  it("shows a result without its encoding, and without changing it", () => {
+    for (const [line, expected = line] of [
+      ['{"2":[1180591620717411303424,NaN,1.0],"1":null}', '{"2": [1180591620717411303424, NaN, 1.0], "1": None}'],
+      ['{"$dict":[[{"$tuple":[true]},"Z\\u00fcrich \\"null\\""]]}', '{(True,): "Zürich \\"null\\""}'],
+      ['{"$dataclass":["flows","Batch",{"day":{"$date":"2026-01-01"}}]}', 'Batch({"day": date("2026-01-01")})'],
+      ["null", "None"],
+      ["a bare null"],
+      ['{"$dict":7}'],
+      ["[".repeat(8000)],
+    ]) {
+      assert.equal(formatValue(line), expected);
+    }
+  });
+
+  it("draws an edge back into a group without crossing a box", () => {
+    const upstream = { "group.first": [], outside: ["group.first"], "group.last": ["outside"] };
+    const tasks = Object.entries(upstream).map(([name, after]) => ({ name, after }));
+    const { boxes, edges } = layOut(itemsOf({ tasks, groups: [{ name: "group" }] }), new Set(["group"]));
+    const [left, right] = boxes.toSorted((one, other) => one.x - other.x);
+    assert.equal(edges.length, 2);
+    assert.ok(edges.flatMap(({ points }) => points).every(({ x }) => left.x + left.width <= x && x <= right.x));
   });
 
   it("highlights source without changing its text", () => {

@@ -19,15 +19,21 @@ const NAMES = [...LEVELS, ...Object.keys(ALIASES)].join("|");
 /** A level in capitals among the first words, as most libraries print it, or a field of JSON or logfmt. */
 const LEVEL_WORD = new RegExp(`^.{0,60}?\\b(${NAMES.toUpperCase()})\\b(?!=)`);
 const LEVEL_FIELD = new RegExp(`\\b(?:level|levelname|severity)"?[=:] ?"?(${NAMES})\\b`, "i");
+/** The format of Python's `warnings` module. */
+const PYTHON_WARNING = /^\S+:\d+: \w*(Warning): /;
 
-/** Sets the level of a line. Indented lines continue a record, and so does the exception that ends a traceback. */
+/**
+ * Sets the level of a line. Indented lines continue a record, and so does the exception that ends a traceback. On stderr,
+ * a warning or error lasts until the next record, so that a filter never hides a part of its message.
+ */
 function classify(line, previous) {
   const text = toPlainText(line.text);
   const isIndented = /^\s/.test(text);
   const startsTraceback = text.includes("Traceback (most recent call last):");
   line.inTraceback = startsTraceback || (isIndented && previous?.inTraceback);
-  const name = (text.match(LEVEL_FIELD) ?? text.match(LEVEL_WORD))?.[1].toLowerCase();
-  const continues = isIndented || previous?.text.length >= LINE_CHARS_MAX;
+  const name = (text.match(LEVEL_FIELD) ?? text.match(PYTHON_WARNING) ?? text.match(LEVEL_WORD))?.[1].toLowerCase();
+  const followsProblem = line.stream === "stderr" && previous && hasLevel(previous, "warning");
+  const continues = isIndented || followsProblem || previous?.text.length >= LINE_CHARS_MAX;
   if (startsTraceback || previous?.inTraceback) line.level = "error";
   else line.level = ALIASES[name] ?? name ?? (continues ? previous?.level : undefined);
 }

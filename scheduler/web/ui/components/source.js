@@ -12,8 +12,8 @@ import { useVirtualRows } from "./table.js";
 
 const FILE_BYTES_MAX = 1024 ** 2;
 const ROW_PX = 20;
-/** A frame of a Python traceback. Those of the project have relative paths, or are below the working directory. */
-const FRAME = /^([ |]*File )("(?:\/.*?\/work\/|\.\/)?([^"/<][^"]*)", line (\d+))(.*)$/;
+/** A frame of a Python traceback. The project's paths are relative, or in the upload or working directory. */
+const FRAME = /^([ |]*File )("(?:\/berth\/files\/|\/.*?\/work\/|\.\/)?([^"/<][^"]*)", line (\d+))(.*)$/;
 
 /** Reads a file of an upload or, without `path`, its manifest. */
 async function read(upload, path) {
@@ -39,7 +39,7 @@ async function listFiles(upload) {
 /** Returns a line of a task's log with a link to the source, or null if it is not a frame of a traceback. */
 export function linkFrame(text, { task, index }) {
   const [, before, place, file, line, after] = text.match(FRAME) ?? [];
-  if (!file || file.includes("/lib/python")) return null;
+  if (!file || file.startsWith(".berth/") || file.includes("/lib/python")) return null;
   return html`${before}<a href=${withQuery({ task, index, panel: "source", file, line })}>${place}</a>${after}`;
 }
 

@@ -9,6 +9,8 @@ const GROUP_HEADER = 38;
 const GROUP_PADDING = 14;
 const COLUMN_GAP_MIN = 36;
 const COLUMN_GAP_MAX = 240;
+/** Keeps an edge that points left apart from those that point right. */
+const BACK_EDGE_OFFSET = 16;
 /** dagre adds nodes for each column that an edge crosses. Beyond this many, the longest edges are drawn directly. */
 const ROUTED_COLUMNS_MAX = 600;
 /** No task can have this name. */
@@ -145,10 +147,15 @@ export function layOut(items, closed, members = [...items.values()].filter((item
     const source = graph.node(id(from));
     const target = graph.node(id(to));
     const via = graph.edge(id(from), id(to))?.points.slice(1, -1) ?? [];
-    const start = { x: source.x + source.width / 2, y: source.y };
-    const end = { x: target.x - target.width / 2, y: target.y };
-    const approach = { x: across(target)[0].x - 6, y: target.y };
-    return { from, to, points: [start, across(source)[1], ...via.flatMap(across), approach, end] };
+    // A path that leaves a group and enters it again has an edge that points left.
+    const direction = target.x < source.x ? -1 : 1;
+    const along = (point) => (direction > 0 ? across(point) : across(point).reverse());
+    const start = { x: source.x + (direction * source.width) / 2, y: source.y };
+    const end = { x: target.x - (direction * target.width) / 2, y: target.y };
+    const approach = { x: along(target)[0].x - direction * 6, y: target.y };
+    const points = [start, along(source)[1], ...via.flatMap(along), approach, end];
+    if (direction < 0) for (const point of [...points.slice(0, 2), approach, end]) point.y += BACK_EDGE_OFFSET;
+    return { from, to, points };
   });
   const parts = nodes.flatMap(({ x, y, width, height, inner, top }, position) => {
     const box = { item: members[position], isOpen: Boolean(inner), x: x - width / 2, y: y - height / 2, width, height };
@@ -171,5 +178,6 @@ export function edgePath({ points }) {
     const middle = (points[previous].x + x) / 2;
     return `C${middle} ${points[previous].y} ${middle} ${y} ${x} ${y}`;
   });
-  return `M${points[0].x} ${points[0].y}${curves.join("")}m-6 -4l5 4l-5 4`;
+  const head = points.at(-1).x < points[0].x ? "m6 -4l-5 4l5 4" : "m-6 -4l5 4l-5 4";
+  return `M${points[0].x} ${points[0].y}${curves.join("")}${head}`;
 }

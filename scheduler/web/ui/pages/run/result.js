@@ -2,6 +2,7 @@
 
 import { number, plural } from "../../format.js";
 import { html } from "../../ui.js";
+import { formatValue } from "./value.js";
 
 export const RESULT = "berth-result";
 export const PREVIEW = "berth-preview";
@@ -50,8 +51,6 @@ function Preview({ preview }) {
 export function Result({ task: { outputs } }) {
   const preview = parsePreview(outputs[PREVIEW]?.at(-1));
   if (preview) return html`<${Preview} preview=${preview} />`;
-  // Parsing and formatting the JSON would round large integers.
-  const line = outputs[RESULT].join("\n");
   return html`<div class="toolbar"><b>Result</b></div>
-    <pre class="preview" tabindex="0">${line === "null" ? "None" : line}</pre>`;
+    <pre class="preview" tabindex="0">${outputs[RESULT].map(formatValue).join("\n")}</pre>`;
 }

@@ -73,6 +73,11 @@ export function Task({ run, selected, query }) {
  */
 function Outcome({ step, task }) {
   if (step.mark) return html`<p class="note idle"><b>Marked by <bdi>${step.mark.by}</bdi>:</b> ${step.mark.note}</p>`;
+  // A marked item has no `mark`, and its log would contradict its state.
+  const own = task?.attempts.at(-1)?.reason;
+  if (own && task.reason && (own.kind === "succeeded") !== (task.reason.kind === "succeeded")) {
+    return html`<p class="note idle"><b>The last attempt's result was overridden:</b> ${task.reason.text}</p>`;
+  }
   // A task that skipped itself gives its reason as a progress note.
   const hasOwnReason = task?.attempts.at(-1)?.progress?.note;
   if ((task?.reason?.kind ?? step.state) !== "skipped" || !step.skip_cause || hasOwnReason) return null;
