@@ -1,8 +1,5 @@
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import fs from "node:fs";
-import { createServer } from "node:http";
-import { json } from "node:stream/consumers";
 import { describe, it } from "node:test";
 
 import {
@@ -24,13 +21,10 @@ const waitForState = (page, state) => waitForText(page.locator(".heading [role=s
 
 describe("a cluster with three nodes", () => {
   let cluster, runs;
-  const messages = [];
+  let messages;
   const suite = setUp(async (created) => {
     cluster = created;
-    const receiver = createServer(async (request, response) => messages.push(await json(request)) && response.end());
-    await once(receiver.listen(0, "127.0.0.1").unref(), "listening");
-    const channel = `[ops]\nkind = "webhook"\nprivate = true\nurl = "http://127.0.0.1:${receiver.address().port}"\n`;
-    fs.writeFileSync(cluster.path("channels.toml"), channel);
+    messages = await cluster.addChannel("ops");
     runs = await setUpCompany(cluster);
   });
 
@@ -237,8 +231,7 @@ describe("a cluster with three nodes", () => {
     const page = await suite.visit("notifications");
     await submitAction(page, "Send a test", { channel: "chat" });
     await waitForText(page, "has no channel");
-    const file = cluster.path("channels.toml");
-    fs.appendFileSync(file, fs.readFileSync(file, "utf8").replace("ops", "chat"));
+    await cluster.addChannel("chat");
     await clickButton(page, "Resend");
     await waitForText(page.getByRole("row", { name: "chat" }), /^delivered/);
   });

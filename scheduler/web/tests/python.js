@@ -3,14 +3,14 @@ import fs from "node:fs";
 import { describe, it } from "node:test";
 
 import { COLOR_SCHEMES, checkPage, setUp, waitForText } from "./support/browser.js";
-import { shell } from "./support/cluster.js";
+import { shell, until } from "./support/cluster.js";
 
 const FLOWS = `import logging
 
 import berth
 
 task = berth.task(exec={"command": ["python3"]}, retry={"max_attempts": 1})
-RATES = {"EUR": 1.0, "USD": 0.92}  # <b>Francs</b> are missing.
+RATES = {"EUR": 1.0, "USD": 0.92}
 
 
 @task
@@ -30,20 +30,28 @@ def rebuild():
     pass
 
 
-@berth.job
+@task
+def logo():
+    logging.warning("using the default", stack_info=True)
+    return b"GIF89a"
+
+
+@berth.job(notify="ops")
 def prices():
+    logo()
     ids = orders()
     ids >> convert.map(["EUR", "CHF"])
     with berth.if_(ids[0] > 1000):
-        rebuild()
+        rebuild()  # <b>Markup</b> stays text.
 `;
 const FAILING_LINE = FLOWS.split("\n").indexOf("    return RATES[currency]") + 1;
 const EXCEPTION = "KeyError: 'CHF'";
 
 describe("a Python job", () => {
-  let cluster, run;
+  let cluster, run, messages;
   const suite = setUp(async (created) => {
     cluster = created;
+    messages = await cluster.addChannel("ops");
     await cluster.addServer();
     await cluster.addAgent("n1");
     fs.mkdirSync(cluster.path("project"));
@@ -64,8 +72,16 @@ describe("a Python job", () => {
     assert.match(await cluster.output(`run show ${run}`), /failed\(exit code 1\): KeyError: 'CHF'/);
   });
 
+  it("gives the exception in a notification", async () => {
+    const { type, data } = await until("a notification", () => messages[0]);
+    assert.equal(type, "berth.job.failed");
+    assert.ok(data.title.endsWith(EXCEPTION), data.title);
+    // The message also quotes the log, so the exception alone would prove nothing.
+    assert.match(data.text, /convert.*failed\(exit code 1\): KeyError: 'CHF'/);
+  });
+
   it("filters the log by level, and links a traceback to the version that ran", async () => {
-    const page = await suite.visit(`runs/${run}`);
+    const page = await suite.visit(`runs/${run}`, { viewport: { width: 1440, height: 1200 } });
     await waitForText(page.getByRole("region", { name: "Failure cause" }), `convert[CHF]: ${EXCEPTION}`);
     const log = page.getByRole("log");
     await waitForText(log, "converting CHF");
@@ -77,7 +93,8 @@ describe("a Python job", () => {
     const line = page.locator(".source:focus [aria-current=true]");
     await waitForText(line, "RATES[currency]");
     await waitForText(line.locator(".hljs-keyword"), "return");
-    await waitForText(page, "# <b>Francs</b> are missing.");
+    await waitForText(page, "# <b>Markup</b> stays text.");
+    await page.evaluate(() => scrollTo(0, 0));
     await checkPage(page, "source", COLOR_SCHEMES);
     await page.goto(`${cluster.url}/jobs/default/prices?tab=source`);
     await waitForText(page, "RATES.get(currency)");
@@ -99,6 +116,14 @@ describe("a Python job", () => {
     await Promise.all([waitForText(page, "length 20,000"), waitForText(page, "[0, 1, 2, ")]);
     await page.getByRole("link", { name: "rebuild" }).press("Enter");
     await waitForText(page, "Skipped: ids[0] > 1000 is false");
+  });
+
+  it("previews a small binary result, and links frames that have absolute paths", async () => {
+    const page = await suite.visit(`runs/${run}?task=logo&panel=outputs`);
+    await waitForText(page, "b'GIF89a'");
+    await page.getByRole("link", { name: "Log", exact: true }).press("Enter");
+    await page.getByRole("log").getByRole("link", { name: "/flows.py" }).press("Enter");
+    await waitForText(page.locator(".source [aria-current=true]"), "using the default");
   });
 
   it("shows the preview of a table, and survives a malformed one", async () => {

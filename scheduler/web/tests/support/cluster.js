@@ -9,7 +9,7 @@ import https from "node:https";
 import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { text } from "node:stream/consumers";
+import { json, text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
@@ -157,6 +157,19 @@ export class Cluster {
     const env = { BERTH_TOKEN: this.token, TMPDIR: this.dir };
     await this.start(["nodes", count, this.servers[0].address], /agents are up/, { program, env });
     await until(`${count} nodes`, async () => (await this.rest("GET", "status")).nodes_ready >= count);
+  }
+
+  /** Defines a webhook channel, and returns the list to which its messages are added. */
+  async addChannel(name) {
+    const messages = [];
+    const receiver = http.createServer(async (request, response) => {
+      messages.push(await json(request));
+      response.end();
+    });
+    await once(receiver.listen(0, "127.0.0.1").unref(), "listening");
+    const url = `http://127.0.0.1:${receiver.address().port}`;
+    fs.appendFileSync(this.path("channels.toml"), `[${name}]\nkind = "webhook"\nprivate = true\nurl = "${url}"\n`);
+    return messages;
   }
 
   /** Starts `berth ui`, and returns its link. */
