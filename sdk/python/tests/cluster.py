@@ -75,11 +75,13 @@ class Cluster:
         # Other users may not have access to the target directory.
         self.program = shutil.copy(Path(os.environ["BERTH_TEST_PROGRAMS"], "berth"), self.dir)
         shutil.copy(Path(os.environ["BERTH_TEST_PROGRAMS"], "berth-transfer"), self.dir)
+        if uv := os.environ.get("BERTH_TEST_UV"):
+            shutil.copy(Path(uv, "uv"), self.dir)
         self.servers = [free_address() for _ in range(3)]
         self.socket = f"unix:{self.dir}/0.sock"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self._peers = [free_address() for _ in self.servers]
-        self._env = {"PATH": os.environ["PATH"], "HOME": str(self.dir)}
+        self._env = {"PATH": os.pathsep.join([str(self.dir), os.environ["PATH"]]), "HOME": str(self.dir)}
 
     def start(self) -> None:
         self.start_server(self.servers[0])
