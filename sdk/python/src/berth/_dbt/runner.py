@@ -48,17 +48,28 @@ def graph_digest(tasks: Mapping[str, Task]) -> str:
 def plan(nodes: Mapping[str, Any], selected: set[str]) -> dict[str, Task]:
     """Returns the tasks for the selected nodes of a manifest, in a stable topological order."""
     parents = {key: set(node.depends_on_nodes) & nodes.keys() for key, node in nodes.items()}
-    ancestors: dict[str, set[str]] = {}
+    # The ancestors of all nodes grow with the square of a project's depth, so they are bit masks.
+    ancestors: dict[str, int] = {}
+    positions: dict[str, int] = {}
     for key in TopologicalSorter(parents).static_order():
         if nodes[key].resource_type not in _TESTS:
-            ancestors[key] = parents[key].union(*(ancestors[parent] for parent in parents[key]))
+            positions[key] = len(positions)
+            ancestors[key] = 0
+            for parent in parents[key]:
+                ancestors[key] |= ancestors[parent] | 1 << positions[parent]
+
+    def mask(keys: set[str]) -> int:
+        return sum(1 << positions[key] for key in keys)
+
+    def follows(key: str, upstream: int) -> bool:
+        return ancestors[key] & upstream == upstream
 
     built = {key for key in selected if nodes[key].resource_type in _BUILT}
     tasks = {key: Task(_name(key), [key]) for key in built}
     tested: dict[str, set[str]] = {}
     for test in sorted(key for key in selected if nodes[key].resource_type in _TESTS):
         inputs = parents[test]
-        if last := next((key for key in inputs & built if inputs - {key} <= ancestors[key]), None):
+        if last := next((key for key in inputs & built if follows(key, mask(inputs - {key}))), None):
             tasks[last].nodes.append(test)
         # `dbt build` runs a unit test only together with its model.
         elif nodes[test].resource_type == "test":
@@ -79,14 +90,15 @@ def plan(nodes: Mapping[str, Any], selected: set[str]) -> dict[str, Task]:
         )
         inlined = sorted(code[parent] for parent in parents[key] if _is_ephemeral(nodes[parent]))
         code[key] = digest([_code(nodes[key]), inlined])
+    barriers = {test: mask(inputs) for test, inputs in tested.items() if inputs}
     for key, task in tasks.items():
         after = {task for parent in tested.get(key, parents.get(key, ())) for task in awaited[parent]}
         # As in `dbt build`, a test blocks the nodes that are downstream of all of its parents.
         blocking = [
             test
-            for test, inputs in tested.items()
-            if inputs and key in built and inputs <= ancestors[key]
-            if not any(inputs <= ancestors[upstream] for upstream in after)
+            for test, barrier in barriers.items()
+            if key in built and follows(key, barrier)
+            if not any(follows(upstream, barrier) for upstream in after)
         ]
         task.after = sorted([*after, *blocking])
         task.checksum = digest({node: code.get(node) or _code(nodes[node]) for node in task.nodes})
