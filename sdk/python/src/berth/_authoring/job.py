@@ -110,6 +110,8 @@ class FunctionJob(Job):
             settings = {"secrets": secrets, "serializer": entry.pop("serializer", None)}
             if settings["serializer"] not in (None, "pickle"):
                 raise GraphError(f"the `serializer` of `{node.name}` can only be 'pickle'")
+            self._add_program(entry, node.call.function)
+            settings["has_preload"] = bool(entry.get("python", {}).get("preload"))
             entry["files"] = {
                 **entry.get("files", {}),
                 **node.call.files,
@@ -119,7 +121,6 @@ class FunctionJob(Job):
                 ),
             }
             entry["skip_exit_codes"] = [*_as_list(entry.get("skip_exit_codes", [])), SKIP_EXIT_CODE]
-            self._add_program(entry, node.call.function)
         return entry
 
     def _call_file(self, call: Call, settings: Mapping[str, Any]) -> str:

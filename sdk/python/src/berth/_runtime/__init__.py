@@ -105,7 +105,8 @@ def _run(root: str, task_dir: str) -> None:
     if os.getpid() != process:
         # A child that the function has forked has no result of its own.
         return
-    if import_seconds > max(_SLOW_IMPORT_SECONDS, time.monotonic() - imported_at):
+    is_import_slow = import_seconds > max(_SLOW_IMPORT_SECONDS, time.monotonic() - imported_at)
+    if is_import_slow and "has_preload" not in call:
         _suggest_preload(imported, import_seconds)
     # Inline results are part of the servers' state, so the tasks of an array share 16 MiB.
     inline_max = max(256, min(16 << 10, (16 << 20) // int(os.environ["BERTH_TASK_COUNT"])))
