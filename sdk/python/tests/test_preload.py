@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -30,11 +31,13 @@ def forked(day: str = "monday"):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="a warm sandbox requires root")
-def test_functions_of_a_run_share_one_import(tmp_path: Path) -> None:
+def test_functions_of_a_run_share_one_import() -> None:
     library = "import os\nfrom berth import params\nIMPORT = os.urandom(8).hex()"
-    write(tmp_path, {"flows.py": FLOWS, "library.py": library})
     program = Path(os.environ["BERTH_TEST_PROGRAMS"], "berth")
-    subprocess.run([program, "dev", "--run", "flows.py"], cwd=tmp_path, check=True, timeout=120)
+    # `berth dev` mounts the job's directory, and a warm sandbox cannot have a mount under /tmp.
+    with tempfile.TemporaryDirectory(dir="/run") as directory:
+        write(Path(directory), {"flows.py": FLOWS, "library.py": library})
+        subprocess.run([program, "dev", "--run", "flows.py"], cwd=directory, check=True, timeout=120)
 
 
 def test_hint_names_the_largest_installed_package(
