@@ -83,7 +83,7 @@ fn premature_rescheduling_runs_a_task_twice_at_once() {
     assert_detected(Case {
         bug: Some(Bug::PrematureAbandon),
         scenario: Scenario::Transient,
-        seed: 1,
+        seed: 92,
         symptom: "ran concurrently",
     });
 }
