@@ -156,6 +156,7 @@ impl Driver {
             // Ignore the error if the requester has gone away.
             Request::Locate(attempt, reply) => drop(reply.send(self.deps.supervisor.locate(attempt))),
             Request::Writers(cursor, reply) => drop(reply.send(self.deps.supervisor.log_sources(cursor))),
+            Request::HasEffects(reply) => _ = reply.send(self.batch_in_flight || !self.effects.is_empty()),
             Request::Stats(reply) => drop(reply.send(self.deps.supervisor.stats())),
         }
     }

@@ -17,6 +17,8 @@ pub(crate) enum Request {
     Locate(AttemptHandle, oneshot::Sender<Option<AttemptLocation>>),
     Writers(u64, oneshot::Sender<LogSources>),
     Stats(oneshot::Sender<Stats>),
+    /// Asks whether any effects are queued or running.
+    HasEffects(oneshot::Sender<bool>),
     /// A load report for the leader. It is dropped if there is no session.
     Load(berth_proto::agent::LoadReport),
     /// Asks for the next disk cleanup to start within the given duration.
@@ -42,6 +44,14 @@ impl AgentHandle {
     pub async fn stats(&self) -> Option<Stats> {
         let (reply, response) = oneshot::channel();
         self.requests.send(Request::Stats(reply)).await.ok()?;
+        response.await.ok()
+    }
+
+    /// Returns whether the journal may lag behind what the agent has accepted and reported, or `None` if the agent has
+    /// stopped.
+    pub(crate) async fn has_pending_effects(&self) -> Option<bool> {
+        let (reply, response) = oneshot::channel();
+        self.requests.send(Request::HasEffects(reply)).await.ok()?;
         response.await.ok()
     }
 

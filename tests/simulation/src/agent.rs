@@ -61,7 +61,7 @@ pub(crate) struct Process {
     pub(crate) supervisor: Supervisor,
     effect_runner: EffectRunner<SharedDisk>,
     /// Effects that will run once the current batch of effects has completed.
-    effects: Vec<Effect>,
+    pub(crate) effects: Vec<Effect>,
     performing: bool,
     events: Receiver<executor::Event>,
     /// Events of the executor that the agent has not received yet.

@@ -107,14 +107,17 @@ impl Simulation {
         self.events.schedule(self.now + 2_000, Event::RestartServer { server: 1, generation });
     }
 
-    /// Sends the attempts in an agent's journal, once the restored cluster has welcomed the agent.
+    /// Sends the attempts in an agent's journal, once the restored cluster has welcomed the agent and its effects have run.
     fn upload_attempts(&mut self, number: usize, state: &State) {
         let agent = &self.agents[number];
         let Some((node, restore)) = state.node_named(&agent.name).zip(state.restore()) else { return };
-        let is_welcomed = agent.up.as_ref().is_some_and(|up| up.cluster_epoch == Some(RESTORED_EPOCH));
+        let is_ready = agent
+            .up
+            .as_ref()
+            .is_some_and(|up| up.cluster_epoch == Some(RESTORED_EPOCH) && up.effects.is_empty());
         let is_sending =
             self.recovery.uploads[number].is_some_and(|request| self.client.reply(request).is_none());
-        if !is_welcomed || is_sending || state.node(node).recovery != RecoveryState::Missing {
+        if !is_ready || is_sending || state.node(node).recovery != RecoveryState::Missing {
             return;
         }
         let earlier: BTreeSet<AttemptHandle> = state.index().attempts_on(node).collect();

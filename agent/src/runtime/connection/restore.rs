@@ -21,6 +21,7 @@ use crate::servers::{EPOCH_FILE, ServerChannel};
 /// fits in one Raft log entry too, because its parameters take at most half of a launch spec.
 const PART_BYTES: usize = 128 * 1024;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+const JOURNAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Saves the signed cluster epoch from a server's response metadata, without making the session wait for the
 /// disk.
@@ -54,6 +55,11 @@ async fn try_to_send(
     let wanted = servers.recover_attempts(template.clone()).await?.into_inner();
     let Some(from) = wanted.from else { return Ok(()) };
     template.epoch = wanted.epoch;
+    // On a stalled disk, the journal can lack assignments and results from before the restore, whose tasks would then run
+    // again. The queue does drain, because the node gets no new work until it has sent its attempts.
+    while context.handle.has_pending_effects().await.ok_or("the agent is shutting down")? {
+        tokio::time::sleep(JOURNAL_POLL_INTERVAL).await;
+    }
     let disk = FsDisk::new(context.data_dir.clone());
     let earlier = BTreeSet::from_iter(wanted.earlier);
     let read = move || {
