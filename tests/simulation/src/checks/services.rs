@@ -35,6 +35,8 @@ struct Observed {
     runs: BTreeMap<RunHandle, bool>,
     /// For each index whose ready instance is being replaced, the new run.
     replacements: BTreeMap<u32, RunHandle>,
+    /// The new runs that have been ready for `min_healthy` at some time.
+    proven: BTreeSet<RunHandle>,
 }
 
 /// The unfinished runs of each index, oldest first.
@@ -205,7 +207,7 @@ fn observe(state: &State, run: RunHandle) -> Instance {
 impl Observed {
     /// At most `max_parallel` ready instances are being replaced. A replacement lasts until the old run has finished
     /// and the new one has been ready for `min_healthy`, or until the new one is given up. It does not count once it has
-    /// waited for a node that is out of service.
+    /// waited for a node that is out of service. If the new run fails after `min_healthy`, Berth has not caused that outage.
     fn check_replacements(&mut self, service: &Snapshot<'_>, counts: &mut Counts) -> Result<(), String> {
         let policy = service.spec.update;
         self.replacements.retain(|index, run| {
@@ -230,7 +232,12 @@ impl Observed {
                             || !state.tables().removed().is_empty())
                 }
             });
-            !waits_for_node && new.is_some_and(|new| runs.len() > 1 || !new.is_ready_for(policy.min_healthy))
+            let Some(new) = new.filter(|_| !waits_for_node) else { return false };
+            if new.is_ready_for(policy.min_healthy) {
+                self.proven.insert(*run);
+            }
+            let has_predecessor = runs[0].run != *run;
+            !self.proven.contains(run) || (has_predecessor && new.is_ready())
         });
         for (index, runs) in &service.indexes {
             if let [old, new] = &runs[..]
