@@ -48,11 +48,11 @@ pub trait Disk: Send {
     /// Returns an error if the file cannot be written.
     fn write(&mut self, path: &str, bytes: &[u8], durability: Durability) -> io::Result<()>;
 
-    /// Creates directories with one file each. All of them are durable when the call returns.
+    /// Creates directories with one file each.
     ///
     /// # Errors
     /// Returns an error if a directory cannot be created. Any of them may then exist, possibly incomplete.
-    fn create(&mut self, dirs: &[NewDir]) -> io::Result<()>;
+    fn create(&mut self, dirs: &[NewDir], durability: Durability) -> io::Result<()>;
 
     /// Returns the sorted entry names of a directory, or an empty list if it does not exist.
     ///

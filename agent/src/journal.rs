@@ -1,10 +1,11 @@
 //! The journal: agent state that persists across restarts.
 //!
 //! ```text
-//! journal              ID, cluster, epochs and term; fsynced before the agent acts on them
+//! journal              ID, cluster, epochs, term and watermark; fsynced before the agent acts on them
 //! reported             the last acknowledged report; not fsynced
 //! attempts/<name>/
 //!   spec               the assignment; fsynced before anything runs, then immutable
+//!   spec.unsynced      the same with `share_sandbox`; only the watermark is fsynced, once per batch
 //!   state              start time and stop cause; not fsynced
 //!   end                the result; not fsynced, because the executor can report it again
 //!   forgotten          the server no longer tracks the attempt; its logs are retained for a while
@@ -29,8 +30,8 @@ use prost::Message;
 pub use records::{State, StopCause};
 
 use crate::disk::{Disk, Durability, NewDir};
-use crate::protocol::{Assignment, HighestFence};
-use records::{Forgotten, Header, Reported};
+use crate::protocol::{Assignment, HighestFence, Intent};
+use records::{Forgotten, Header, Reported, Watermark};
 
 mod frame;
 mod records;
@@ -53,6 +54,7 @@ const ENFILE: i32 = 23;
 const JOURNAL: &str = "journal";
 const REPORTED: &str = "reported";
 const SPEC: &str = "spec";
+const UNSYNCED_SPEC: &str = "spec.unsynced";
 const STATE: &str = "state";
 const END: &str = "end";
 const FORGOTTEN: &str = "forgotten";
@@ -111,8 +113,7 @@ pub struct JournalEntry {
 pub struct Journal<D> {
     disk: D,
     boot_id: String,
-    id: JournalId,
-    fence: HighestFence,
+    header: Header,
     reported: u64,
 }
 
@@ -124,7 +125,7 @@ pub fn load_or_create_id(disk: &mut impl Disk, new_id: JournalId) -> Result<Jour
     if let Some(header) = read_header(disk)? {
         return Ok(header.id);
     }
-    write_header(disk, &Header { id: new_id, fence: HighestFence::default() })?;
+    write_header(disk, &Header::new(new_id))?;
     Ok(new_id)
 }
 
@@ -142,12 +143,12 @@ impl<D: Disk> Journal<D> {
     ) -> Result<(Journal<D>, Vec<JournalEntry>), Error> {
         let header = read_header(&disk)?;
         let existed = header.is_some();
-        let header = header.unwrap_or(Header { id: new_id, fence: HighestFence::default() });
+        let header = header.unwrap_or(Header::new(new_id));
         let reported =
             read::<Reported>(&disk, REPORTED)?.filter(|_| existed).map_or(0, |reported| reported.0);
         let mut attempts = Vec::new();
         for name in disk.list(ATTEMPTS).map_err(|source| read_error(ATTEMPTS, source))? {
-            match read_attempt(&disk, &name)? {
+            match read_attempt(&disk, &header, &name)? {
                 Some(entry) => attempts.push(entry),
                 // A failed removal is not fatal: the directory only wastes space, and the next startup tries
                 // again.
@@ -159,16 +160,14 @@ impl<D: Disk> Journal<D> {
                 }
             }
         }
-        let boot_id = boot_id.to_owned();
-        let mut journal = Journal { disk, boot_id, id: header.id, fence: header.fence, reported };
         if !existed {
-            journal.write_header()?;
+            write_header(&mut disk, &header)?;
         }
-        Ok((journal, attempts))
+        Ok((Journal { disk, boot_id: boot_id.to_owned(), header, reported }, attempts))
     }
 
     pub fn id(&self) -> JournalId {
-        self.id
+        self.header.id
     }
 
     pub fn boot_id(&self) -> &str {
@@ -177,7 +176,17 @@ impl<D: Disk> Journal<D> {
 
     /// Returns the highest fencing token that the agent has seen.
     pub fn fence(&self) -> &HighestFence {
-        &self.fence
+        &self.header.fence
+    }
+
+    /// Returns the highest attempt with `share_sandbox` that may have run in an earlier boot without leaving a record.
+    pub fn may_have_lost_up_to(&self) -> Option<AttemptHandle> {
+        let watermark = self.header.watermark.as_ref()?;
+        if watermark.boot_id == self.boot_id {
+            watermark.highest_before_boot
+        } else {
+            Some(watermark.highest)
+        }
     }
 
     /// The sequence number of the last acknowledged report.
@@ -190,11 +199,7 @@ impl<D: Disk> Journal<D> {
     /// # Errors
     /// Returns an error if the token cannot be written. The previous one then remains in effect.
     pub fn persist_fence(&mut self, fence: HighestFence) -> Result<(), Error> {
-        if self.fence == fence {
-            return Ok(());
-        }
-        let before = std::mem::replace(&mut self.fence, fence);
-        self.write_header().inspect_err(|_| self.fence = before)
+        self.set_header(Header { fence, ..self.header.clone() })
     }
 
     /// Records the sequence number of the last acknowledged report.
@@ -206,16 +211,37 @@ impl<D: Disk> Journal<D> {
         self.write(REPORTED, &Reported(up_to).encode())
     }
 
-    /// Durably records new assignments. Their attempts may start once this returns.
+    /// Records new assignments so that none can start twice, even after a power failure. Their attempts may start once this returns.
     ///
     /// # Errors
     /// Returns an error if the assignments cannot be written. None of the attempts may then be started.
     pub fn persist_assignments(&mut self, assignments: &[&Assignment]) -> Result<(), Error> {
+        let (unsynced, synced): (Vec<&Assignment>, Vec<&Assignment>) = assignments.iter().partition(
+            |assignment| matches!(&assignment.intent, Intent::Start(launch) if launch.runtime.share_sandbox),
+        );
+        if let Some(highest) = unsynced.iter().map(|assignment| assignment.attempt).max() {
+            let watermark = Watermark {
+                boot_id: self.boot_id.clone(),
+                highest: self.header.watermark.as_ref().map_or(highest, |old| old.highest.max(highest)),
+                highest_before_boot: self.may_have_lost_up_to(),
+            };
+            self.set_header(Header { watermark: Some(watermark), ..self.header.clone() })?;
+        }
+        self.write_specs(&unsynced, UNSYNCED_SPEC, Durability::Buffered)?;
+        self.write_specs(&synced, SPEC, Durability::Synced)
+    }
+
+    fn write_specs(
+        &mut self,
+        assignments: &[&Assignment],
+        file: &'static str,
+        durability: Durability,
+    ) -> Result<(), Error> {
         let dirs: Vec<NewDir> = assignments
             .iter()
             .map(|assignment| NewDir {
                 dir: format!("{ATTEMPTS}/{}", assignment.name),
-                file: SPEC,
+                file,
                 bytes: frame::encode(
                     &self.boot_id,
                     &assignment::to_proto(assignment, u32::MAX).encode_to_vec(),
@@ -226,8 +252,8 @@ impl<D: Disk> Journal<D> {
             return Ok(());
         }
         self.disk
-            .create(&dirs)
-            .map_err(|source| Error::Write { path: format!("{ATTEMPTS}/*/{SPEC}"), source })
+            .create(&dirs, durability)
+            .map_err(|source| Error::Write { path: format!("{ATTEMPTS}/*/{file}"), source })
     }
 
     /// Records an attempt's start time and stop cause.
@@ -313,8 +339,13 @@ impl<D: Disk> Journal<D> {
         &mut self.disk
     }
 
-    fn write_header(&mut self) -> Result<(), Error> {
-        write_header(&mut self.disk, &Header { id: self.id, fence: self.fence })
+    /// Durably replaces the header. After an error, the previous one remains in effect.
+    fn set_header(&mut self, header: Header) -> Result<(), Error> {
+        if self.header != header {
+            write_header(&mut self.disk, &header)?;
+            self.header = header;
+        }
+        Ok(())
     }
 
     /// Writes a file without fsync. Its contents can be reconstructed, so a full disk is not an error.
@@ -408,22 +439,27 @@ fn remove(disk: &mut impl Disk, name: &str) -> Result<(), Error> {
 
 /// Returns true for the files that the journal writes into an attempt's directory.
 fn is_journal_file(file: &str) -> bool {
-    [SPEC, STATE, END, FORGOTTEN].contains(&file.strip_suffix(".new").unwrap_or(file))
+    [SPEC, UNSYNCED_SPEC, STATE, END, FORGOTTEN].contains(&file.strip_suffix(".new").unwrap_or(file))
 }
 
-/// Reads an attempt from the journal. Returns `None` if it was never accepted, or if the server no longer
-/// tracks it and its spec is unreadable.
-fn read_attempt(disk: &impl Disk, name: &str) -> Result<Option<JournalEntry>, Error> {
+/// Reads an attempt from the journal. Returns `None` if it was never accepted, or if its spec is unreadable
+/// and either was never synced or is no longer needed.
+fn read_attempt(disk: &impl Disk, header: &Header, name: &str) -> Result<Option<JournalEntry>, Error> {
     let spec = path(name, SPEC);
     let forgotten = read::<Forgotten>(disk, &path(name, FORGOTTEN))?.map(|forgotten| forgotten.0);
-    let Some((boot_id, assignment)) = read_message::<wire::Assignment>(disk, &spec)? else {
-        // The spec is durable before an executor sees the attempt, so any file written by an executor proves
+    let found = match read_message::<wire::Assignment>(disk, &spec)? {
+        None => read_message(disk, &path(name, UNSYNCED_SPEC))?,
+        synced => synced,
+    };
+    let Some((boot_id, assignment)) = found else {
+        // A synced spec is durable before an executor sees the attempt, so any file written by an executor proves
         // that the spec was once complete. The journal's own files prove nothing: if the agent crashes before
         // the fsync, the next agent process can still read the spec from the page cache and record a result.
         let dir = format!("{ATTEMPTS}/{name}");
         let files = disk.list(&dir).map_err(|source| read_error(&dir, source))?;
+        let was_synced = header.watermark.is_none() || files.iter().any(|file| file == SPEC);
         return match files.iter().find(|file| !is_journal_file(file)) {
-            Some(file) if forgotten.is_none() => {
+            Some(file) if was_synced && forgotten.is_none() => {
                 let reason = format!("the file is incomplete, but the attempt already wrote `{file}`");
                 Err(Error::Corrupt { path: spec, reason })
             }

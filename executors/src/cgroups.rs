@@ -18,12 +18,14 @@ use berth_shim::cgroup::CgroupSet;
 pub use mounts::Mounts;
 use mounts::REQUIRED_CONTROLLERS;
 use pool::CgroupPool;
+use slots::Slots;
 use tenants::TenantGroups;
 
 pub(crate) mod containers;
 mod controllers;
 mod mounts;
 mod pool;
+mod slots;
 mod tenants;
 #[cfg(test)]
 mod tests;
@@ -97,6 +99,7 @@ pub struct Cgroups {
     roots: CgroupSet,
     tenants: TenantGroups,
     spares: Mutex<CgroupPool>,
+    slots: Mutex<Slots>,
 }
 
 /// Detects the host's cgroup layout and creates the parent cgroups under `root`, a path relative to the mount
@@ -143,7 +146,7 @@ impl Cgroups {
         }
         let pids = roots.controller_dir("pids").expect("the controller is required in every mode");
         let tenants = TenantGroups::new(pids.join(TASKS), mode == Mode::V2)?;
-        let cgroups = Cgroups { mode, roots, tenants, spares: Mutex::default() };
+        let cgroups = Cgroups { mode, roots, tenants, spares: Mutex::default(), slots: Mutex::default() };
         cgroups.remove_spares();
         Ok(cgroups)
     }
@@ -188,6 +191,7 @@ impl Cgroups {
 
     /// Returns the paths of an attempt's cgroup, which need not exist.
     pub fn groups(&self, name: &str) -> CgroupSet {
+        let name = &self.slots().resolve(name);
         let mut groups = join_all(&self.roots, &Path::new(TASKS).join(name));
         if let Some(tenant) = self.tenants.find(name) {
             let paths = groups.unified.iter_mut().chain(groups.v1.values_mut());
@@ -207,12 +211,14 @@ impl Cgroups {
         self.untrack(name);
         let is_removed = remove(&self.groups(name))?;
         if is_removed {
-            self.tenants.remove(name);
+            let group = self.slots().resolve(name);
+            self.tenants.remove(&group);
+            self.slots().forget(name);
         }
         Ok(is_removed)
     }
 
-    /// Lists the attempts that have a cgroup.
+    /// Lists the attempts that have a cgroup of their own, and the slots that this process does not track.
     ///
     /// # Errors
     /// Returns an error if the cgroup directories cannot be read.
@@ -220,7 +226,11 @@ impl Cgroups {
         // If there is a v2 hierarchy, list only that one. It contains every task process, whereas the v1
         // hierarchies also contain idle cgroups that are kept for reuse.
         let hierarchies = self.roots.paths().take(if self.roots.unified.is_some() { 1 } else { usize::MAX });
-        Ok(Vec::from_iter(names_in(hierarchies)?))
+        let mut names = names_in(hierarchies)?;
+        for slot in self.slots().names() {
+            names.remove(slot);
+        }
+        Ok(Vec::from_iter(names))
     }
 
     /// Returns the cgroups that shims join so that their memory and CPU usage is not charged to the agent.

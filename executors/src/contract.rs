@@ -52,9 +52,9 @@ pub trait Harness {
     /// Returns the attempt's stdout log so far.
     fn log(&self, launch: &Launch) -> Vec<u8>;
 
-    /// Returns the environment variables of every task.
-    fn env(&self) -> Vec<(String, String)> {
-        Vec::new()
+    /// Returns the launch parameters for a program.
+    fn params(&self, program: Program) -> berth_types::assignment::Launch {
+        test_launch(program)
     }
 
     /// Returns `true` if attempts keep running after their executor is dropped.
@@ -125,7 +125,7 @@ impl<'h> Fixture<'h> {
             dir,
             boot_id: berth_shim::process::boot_id().expect("/proc is mounted"),
             contact: PathBuf::new(),
-            params: berth_types::assignment::Launch { env: self.harness.env(), ..test_launch(program) },
+            params: self.harness.params(program),
         })
     }
 

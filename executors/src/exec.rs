@@ -224,6 +224,12 @@ impl ExecExecutor {
         }
         self.ownership.is_some()
     }
+
+    fn remove_unused_slots(&mut self) {
+        if self.owns_cgroups() {
+            self.host.cgroups().inspect(|cgroups| cgroups.remove_unused_slots());
+        }
+    }
 }
 
 impl Host {
@@ -312,6 +318,7 @@ impl Executor for ExecExecutor {
         }
         images::remove_unused(&self.host, &known);
         let found = recovery::recover(&self.host, &self.watcher, known);
+        self.remove_unused_slots();
         let live =
             found.iter().filter(|found| matches!(found, Recovered::Running { .. })).map(Recovered::attempt);
         let live: Vec<AttemptHandle> = live.collect();
@@ -372,6 +379,9 @@ impl Drop for ExecExecutor {
         self.launches.iter().for_each(|queue| queue.close());
         self.host.idle_shims.shut_down();
         self.host.cgroups().inspect(|cgroups| cgroups.remove_spares());
+        if self.host.cgroups().is_some_and(Cgroups::has_spares) {
+            self.remove_unused_slots();
+        }
         if self.known.is_empty()
             && self.owns_cgroups()
             && let Some(cgroups) = self.host.cgroups()

@@ -64,7 +64,8 @@ impl Launch {
     pub(crate) fn array(&self) -> Option<Array> {
         let labels = &self.params.labels;
         let env = &self.params.env;
-        let has_others = env.iter().any(|(name, value)| name == "BERTH_TASK_COUNT" && value != "1");
+        let has_others = self.params.runtime.share_sandbox
+            || env.iter().any(|(name, value)| name == "BERTH_TASK_COUNT" && value != "1");
         Some(Array { run: labels.run, user: self.user().filter(|_| has_others)?, task: labels.task.clone() })
     }
 

@@ -122,7 +122,7 @@ impl Disk for FsDisk {
         }
     }
 
-    fn create(&mut self, dirs: &[NewDir]) -> io::Result<()> {
+    fn create(&mut self, dirs: &[NewDir], durability: Durability) -> io::Result<()> {
         let mut parents = BTreeSet::new();
         for chunk in dirs.chunks(MAX_OPEN_FILES) {
             // Write the whole chunk before the first fsync, so that one file system journal commit covers
@@ -138,7 +138,12 @@ impl Disk for FsDisk {
                 let path = dir.join(new.file);
                 files.push((write_file(&path, &new.bytes)?, path));
             }
-            sync_all(&files)?;
+            if durability == Durability::Synced {
+                sync_all(&files)?;
+            }
+        }
+        if durability == Durability::Buffered {
+            return Ok(());
         }
         for parent in &parents {
             sync_dir(parent)?;
@@ -190,8 +195,9 @@ mod tests {
             }
             let new = |name| NewDir { dir: format!("attempts/{name}"), file: "spec", bytes: b"x".to_vec() };
             let mut disk = FsDisk::new(home.path().join("data"));
-            let created =
-                disk.create(&[new(0)]).and_then(|()| disk.create(&Vec::from_iter((1..30).map(new))));
+            let created = disk
+                .create(&[new(0)], Durability::Synced)
+                .and_then(|()| disk.create(&Vec::from_iter((1..30).map(new)), Durability::Synced));
             // Simulate a power failure by copying the disk image, which contains only what the file system
             // has flushed.
             let after = run(
@@ -216,7 +222,7 @@ mod tests {
         disk.write("contact", b"now", Durability::Buffered).unwrap();
         assert_eq!(disk.read("contact").unwrap().unwrap(), b"now");
         let new = |name: &str| NewDir { dir: format!("attempts/{name}"), file: "spec", bytes: b"x".to_vec() };
-        disk.create(&[new("b"), new("a")]).unwrap();
+        disk.create(&[new("b"), new("a")], Durability::Buffered).unwrap();
         assert_eq!(disk.list("attempts").unwrap(), ["a", "b"]);
         assert_eq!(disk.read("attempts/a/spec").unwrap().unwrap(), b"x");
         disk.remove("attempts/a").unwrap();

@@ -150,7 +150,7 @@ impl Disk for SimulatedDisk {
         Ok(())
     }
 
-    fn create(&mut self, dirs: &[NewDir]) -> io::Result<()> {
+    fn create(&mut self, dirs: &[NewDir], durability: Durability) -> io::Result<()> {
         for new in dirs {
             let path = format!("{}/{}", new.dir, new.file);
             self.check_alive()?;
@@ -167,7 +167,7 @@ impl Disk for SimulatedDisk {
         for new in dirs {
             let path = format!("{}/{}", new.dir, new.file);
             let bytes = new.bytes.clone();
-            self.put(path, bytes, Durability::Synced);
+            self.put(path, bytes, durability);
         }
         Ok(())
     }

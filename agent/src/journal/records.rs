@@ -1,17 +1,34 @@
 //! The journal's small text files.
 
 use berth_shim::record::{Error, Fields, Record};
-use berth_types::id::{ClusterId, JournalId, NodeEpoch};
+use berth_types::id::{AttemptHandle, ClusterId, JournalId, NodeEpoch};
 use berth_types::time::Timestamp;
 
 use crate::clock::BootTime;
 use crate::protocol::HighestFence;
 
-/// Contents of the `journal` file: the journal's ID and the highest fencing token seen.
+/// Contents of the `journal` file: the journal's ID, the highest fencing token seen, and the watermark.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) id: JournalId,
     pub(super) fence: HighestFence,
+    pub(super) watermark: Option<Watermark>,
+}
+
+impl Header {
+    pub(super) fn new(id: JournalId) -> Header {
+        Header { id, fence: HighestFence::default(), watermark: None }
+    }
+}
+
+/// The highest attempts whose specs were written without an fsync. Attempt handles only increase, even across restores.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Watermark {
+    /// The last host boot in which such a spec was written.
+    pub(super) boot_id: String,
+    pub(super) highest: AttemptHandle,
+    /// The value of `highest` when that boot began.
+    pub(super) highest_before_boot: Option<AttemptHandle>,
 }
 
 /// Contents of the `reported` file: the sequence number of the last acknowledged report.
@@ -85,6 +102,12 @@ impl Record for Header {
         fields.put("cluster_epoch", self.fence.cluster_epoch);
         fields.put("term", self.fence.term);
         fields.put("epoch", self.fence.epoch.0);
+        if let Some(watermark) = &self.watermark {
+            fields.put("unsynced_boot", &watermark.boot_id);
+            fields.put("unsynced", watermark.highest.0);
+            fields
+                .put_optional("unsynced_before_boot", watermark.highest_before_boot.map(|attempt| attempt.0));
+        }
         fields
     }
 
@@ -95,7 +118,15 @@ impl Record for Header {
             term: fields.require("term")?,
             epoch: NodeEpoch(fields.require("epoch")?),
         };
-        Ok(Header { id: fields.require("id")?, fence })
+        let watermark = match fields.get("unsynced_boot")? {
+            Some(boot_id) => Some(Watermark {
+                boot_id,
+                highest: AttemptHandle(fields.require("unsynced")?),
+                highest_before_boot: fields.get("unsynced_before_boot")?.map(AttemptHandle),
+            }),
+            None => None,
+        };
+        Ok(Header { id: fields.require("id")?, fence, watermark })
     }
 }
 

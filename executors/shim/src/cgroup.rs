@@ -20,6 +20,9 @@ use crate::record::format::Fields;
 #[cfg(test)]
 mod tests;
 
+/// Ends the name of a slot: a cgroup in which tasks with `share_sandbox` run one after another.
+pub const SLOT_SUFFIX: &str = ".slot";
+
 /// The cgroups of one task. Empty if the node cannot create any.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CgroupSet {
@@ -59,6 +62,11 @@ pub struct LiveUsage {
 impl CgroupSet {
     pub fn is_empty(&self) -> bool {
         self.unified.is_none() && self.v1.is_empty()
+    }
+
+    /// Returns the name of these cgroups if they are a slot.
+    pub fn slot(&self) -> Option<&str> {
+        self.unified.as_ref()?.file_name()?.to_str().filter(|name| name.ends_with(SLOT_SUFFIX))
     }
 
     /// Returns all cgroup directories, v2 first.
@@ -243,7 +251,8 @@ impl CgroupSet {
     /// Kills all processes atomically through `cgroup.kill` (Linux 5.14). Returns false if that is
     /// unavailable.
     fn kill_atomically(&self) -> io::Result<bool> {
-        let Some(unified) = &self.unified else { return Ok(false) };
+        // Some kernels would also kill the next task that is cloned into a slot.
+        let Some(unified) = self.unified.as_ref().filter(|_| self.slot().is_none()) else { return Ok(false) };
         match fs::write(unified.join("cgroup.kill"), "1") {
             Ok(()) => Ok(true),
             Err(error) if is_removed(&error) || error.kind() == io::ErrorKind::PermissionDenied => Ok(false),

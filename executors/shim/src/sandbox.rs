@@ -3,8 +3,8 @@
 //!
 //! This module plans a sandbox before the clone and enters it afterward. `rootfs` builds the root file system
 //! from the host or an [`image`], with volumes from `idmap`. `init` is PID 1, and `seccomp` has the deny
-//! list. `warm` keeps part of a sandbox for the next task of an array. `probe` detects which of these
-//! features the host supports.
+//! list. `warm` keeps part of a sandbox for the next task of an array, and `shared` keeps the rest.
+//! `probe` detects which of these features the host supports.
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -32,6 +32,7 @@ pub(crate) mod init;
 pub(crate) mod probe;
 pub(crate) mod rootfs;
 pub(crate) mod seccomp;
+pub(crate) mod shared;
 pub(crate) mod warm;
 
 /// The setup step at which the child process failed. It is sent to the parent as a number, along with the
@@ -115,7 +116,7 @@ impl<'a> Sandbox<'a> {
         let is_preloader = warm.is_some() && spec.preload.is_some();
         let root = match warm {
             Some(warm) if is_preloader => RootDir::Warm(warm, TaskMounts::scratch()?),
-            Some(warm) => RootDir::Warm(warm, TaskMounts::plan(dir, spec)?),
+            Some(warm) => RootDir::Warm(warm, warm.plan_mounts(dir, spec)?),
             None => RootDir::Private(Rootfs::plan(sandbox_spec, dir, spec, RootKind::OneTask)?),
         };
         Ok(Some(Sandbox {

@@ -17,7 +17,7 @@ use super::{CgroupLimits, Cgroups, Error, Mode, controllers, create_dir, names_i
 use crate::executor::{Array, AttemptResult};
 
 /// How long an unused cgroup stays in the pool before it is removed.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum residual memory in bytes, such as page cache, that a cgroup may hold and still be reused. More
 /// would inflate the next task's reported peak usage.
 const MAX_RESIDUAL_MEMORY: u64 = 1 << 20;
@@ -76,11 +76,7 @@ impl Cgroups {
     pub(crate) fn recycle(&self, name: &str, end: &AttemptResult) -> bool {
         let Some(key) = self.untrack(name) else { return false };
         let groups = self.groups(name);
-        // Do not reuse the cgroups of a task that was killed, because the kernel's OOM kill counter cannot be
-        // reset.
-        let was_not_killed = matches!(end.reason, EndReason::Succeeded | EndReason::FailedExit(_));
-        let is_reusable = was_not_killed
-            && (end.memory_peak <= MAX_RESIDUAL_MEMORY || groups.memory() <= MAX_RESIDUAL_MEMORY)
+        let is_reusable = is_clean(&groups, end)
             // Once the v2 cgroup is removed, no process can enter the v1 cgroups.
             && groups.unified.iter().all(|group| fs::remove_dir(group).is_ok());
         if is_reusable {
@@ -95,14 +91,15 @@ impl Cgroups {
     }
 
     pub(crate) fn has_spares(&self) -> bool {
-        !self.spares().idle.is_empty()
+        !self.spares().idle.is_empty() || self.slots().has_idle()
     }
 
-    /// Removes pooled cgroups that have been idle for too long.
+    /// Removes pooled cgroups and slots that have been idle for too long.
     pub(crate) fn remove_old_spares(&self, now: Instant) {
         let old: Vec<_> =
             self.spares().idle.extract_if(.., |(since, ..)| *since + IDLE_TIMEOUT <= now).collect();
-        for (.., spare) in old {
+        let slots = self.slots().expire(now);
+        for spare in old.into_iter().map(|(.., spare)| spare).chain(slots) {
             let _ = self.remove(&spare);
         }
     }
@@ -118,6 +115,13 @@ impl Cgroups {
     fn spares(&self) -> MutexGuard<'_, CgroupPool> {
         self.spares.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns true if a finished task has left nothing in its cgroups that would be blamed on the next one.
+pub(super) fn is_clean(groups: &CgroupSet, end: &AttemptResult) -> bool {
+    // The kernel's OOM kill counter cannot be reset.
+    let was_not_killed = matches!(end.reason, EndReason::Succeeded | EndReason::FailedExit(_));
+    was_not_killed && (end.memory_peak <= MAX_RESIDUAL_MEMORY || groups.memory() <= MAX_RESIDUAL_MEMORY)
 }
 
 /// Renames the v1 cgroups. On failure, some may already have been renamed.

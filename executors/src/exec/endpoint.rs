@@ -3,12 +3,12 @@
 
 use std::collections::HashMap;
 
-use berth_shim::record::{LAUNCH_SPEC_FILE, LaunchSpec};
+use berth_shim::record::LaunchSpec;
 use berth_types::job_spec::Network;
 
-use super::{Host, lost};
+use super::Host;
 use crate::discovery::{Endpoint, TaskNetwork};
-use crate::executor::{Launch, exit};
+use crate::executor::Launch;
 use crate::networks;
 
 /// Registers a task that is about to start, and adds its ports and its hosts file to `spec`.
@@ -31,20 +31,17 @@ pub(super) fn attach(host: &Host, launch: &Launch, spec: &mut LaunchSpec) -> Res
 }
 
 /// Restores the namespaces and registrations of the attempts that a previous agent process started.
-pub(super) fn recover(host: &Host, known: &[Launch]) {
+pub(super) fn recover(host: &Host, running: &[(&Launch, LaunchSpec)]) {
     let mut used = HashMap::new();
-    // The namespace of a finished attempt may belong to another one by now.
-    let may_be_running = |launch: &&Launch| {
-        launch.boot_id == host.boot_id && exit::record(&launch.dir).is_none_or(|record| record.has_survivors)
-    };
-    for launch in known.iter().filter(may_be_running) {
-        let Some(spec) = lost::read::<LaunchSpec>(&launch.dir, LAUNCH_SPEC_FILE) else { continue };
-        if let Some((registry, endpoint)) = host.config.registry.as_ref().zip(endpoint(launch, &spec))
+    for (launch, spec) in running {
+        if let Some((registry, endpoint)) = host.config.registry.as_ref().zip(endpoint(launch, spec))
             && let Err(error) = registry.attach(launch, endpoint)
         {
             tracing::warn!(attempt = launch.name, error, "cannot reconnect a task to services");
         }
-        used.extend(spec.sandbox.and_then(|sandbox| Some((launch.name.clone(), sandbox.network?))));
+        used.extend(
+            spec.sandbox.as_ref().and_then(|sandbox| Some((launch.name.clone(), sandbox.network.clone()?))),
+        );
     }
     if let Some(networks) = &host.isolation.networks {
         networks.recover(used);

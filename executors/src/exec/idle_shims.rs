@@ -56,6 +56,8 @@ pub(super) struct ReusableShim {
     pub(super) key: ReuseKey,
     /// The network namespace of the shim's preloader, which can fork only tasks that get the same one.
     pub(super) network: Option<PathBuf>,
+    /// The idle cgroup in which the shim ran its last task, if that had `share_sandbox`.
+    pub(super) slot: Option<String>,
     pub(super) channel: ShimChannel,
 }
 

@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use berth_shim::cgroup::CgroupSet;
 use berth_shim::process::Pidfd;
 use berth_shim::record::{FailureSource, LAUNCH_SPEC_FILE, LaunchSpec, Record};
 use berth_shim::sandbox::image::Image;
@@ -19,7 +20,7 @@ use nix::poll::{PollFd, PollFlags, poll};
 use super::idle_shims::{ReusableShim, ReuseKey};
 use super::request::{LaunchQueue, QueuedLaunch, Request, Spawned, WatcherHandle};
 use super::{Host, endpoint, images, python};
-use crate::cgroups::{self, CgroupLimits};
+use crate::cgroups::{self, CgroupLimits, Cgroups};
 use crate::devices;
 use crate::executor::{self, Kind, Launch, exit};
 use crate::secrets::SecretError;
@@ -179,12 +180,8 @@ impl Launcher {
             {
                 preload.parking = cgroups.parking()?;
             }
-            let limits = limits(&launch.params.limits);
-            cgroups.assign_tenant(&launch.name, &launch.params.labels.tenant, &limits)?;
-            spec.cgroups = match &key {
-                Some(ReuseKey::Array(array)) => cgroups.create_for(array.clone(), &launch.name, &limits)?,
-                Some(ReuseKey::Preload { .. }) | None => cgroups.create(&launch.name, &limits)?,
-            };
+            let slot = idle.as_ref().and_then(|(_, shim)| shim.slot.as_deref());
+            spec.cgroups = provide_cgroups(cgroups, launch, key.as_ref(), slot)?;
             spec.shim_cgroups = cgroups.shim_groups();
         }
         // If writing the spec or spawning the shim fails, the watcher empties the cgroup before reporting the
@@ -227,7 +224,8 @@ impl Launcher {
             if let Some(ForkedShim { shim, channel }) =
                 fork_server.spawn_shim(&dir, &file, &status_writer, key.is_some())?
             {
-                let reusable = key.zip(channel).map(|(key, channel)| ReusableShim { key, network, channel });
+                let reusable =
+                    key.zip(channel).map(|(key, channel)| ReusableShim { key, network, slot: None, channel });
                 return Ok(Spawned { pid: None, shim, status: status_reader, reusable });
             }
         }
@@ -263,6 +261,25 @@ fn create_spec_file(launch: &Launch) -> Result<File, Error> {
         Ok(file) => Ok(file),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(Error::StartedBefore),
         Err(error) => Err(Error::LaunchSpec(error)),
+    }
+}
+
+/// Creates or reuses the cgroups of an attempt. `slot` is that of the idle shim which will run it.
+fn provide_cgroups(
+    cgroups: &Cgroups,
+    launch: &Launch,
+    key: Option<&ReuseKey>,
+    slot: Option<&str>,
+) -> Result<CgroupSet, cgroups::Error> {
+    let limits = limits(&launch.params.limits);
+    let tenant = &launch.params.labels.tenant;
+    if launch.params.runtime.share_sandbox && cgroups.mode() != cgroups::Mode::V1 {
+        return cgroups.acquire_slot(&launch.name, tenant, &limits, slot);
+    }
+    cgroups.assign_tenant(&launch.name, tenant, &limits)?;
+    match key {
+        Some(ReuseKey::Array(array)) => cgroups.create_for(array.clone(), &launch.name, &limits),
+        Some(ReuseKey::Preload { .. }) | None => cgroups.create(&launch.name, &limits),
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! | state on disk and in the kernel | outcome |
 //! |---|---|
+//! | `share_sandbox`, earlier boot | unknown, because nothing was synced |
 //! | no `order.rec`, this boot | never started; not counted as a failure |
 //! | no `order.rec`, earlier boot | unknown |
 //! | `exit.rec` | finished as recorded, unless it reports leftover processes and the lock is held |
@@ -21,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use berth_shim::clock;
 use berth_shim::process::Pidfd;
-use berth_shim::record::{ExitRecord, FailureSource, LAUNCH_SPEC_FILE, RUN_FILE, RunRecord};
+use berth_shim::record::{ExitRecord, FailureSource, LAUNCH_SPEC_FILE, LaunchSpec, RUN_FILE, RunRecord};
 use berth_shim::supervisor::control::Client;
 use berth_types::time::Timestamp;
 
@@ -87,7 +88,7 @@ fn is_shim_alive(dir: &Path) -> io::Result<bool> {
 
 /// Recovers all attempts in the agent's journal and hands the running ones to the watcher.
 pub(super) fn recover(host: &Host, watcher: &WatcherHandle, known: Vec<Launch>) -> Vec<Recovered> {
-    endpoint::recover(host, &known);
+    reclaim_resources(host, &known);
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     let mut found = Vec::with_capacity(known.len());
     let mut waiting = known;
@@ -112,11 +113,32 @@ pub(super) fn recover(host: &Host, watcher: &WatcherHandle, known: Vec<Launch>) 
     found
 }
 
+/// Restores which network and slot each attempt holds. Those of a finished attempt may belong to another one by now.
+fn reclaim_resources(host: &Host, known: &[Launch]) {
+    let running: Vec<(&Launch, LaunchSpec)> = known
+        .iter()
+        .filter(|launch| {
+            launch.boot_id == host.boot_id
+                && exit::record(&launch.dir).is_none_or(|record| record.has_survivors)
+        })
+        .filter_map(|launch| Some((launch, lost::read(&launch.dir, LAUNCH_SPEC_FILE)?)))
+        .collect();
+    endpoint::recover(host, &running);
+    if let Some(cgroups) = host.cgroups() {
+        for (launch, spec) in &running {
+            cgroups.adopt_slot(&launch.name, &spec.cgroups);
+        }
+    }
+}
+
 /// Recovers one attempt. Returns `Some(None)` if there is no record of it, and `None` if it must be polled
 /// again.
 fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> Option<Option<Recovered>> {
     let attempt = launch.attempt;
     let dir = &launch.dir;
+    if launch.params.runtime.share_sandbox && launch.boot_id != host.boot_id {
+        return Some(None);
+    }
     let end = match shim_state(dir) {
         ShimState::NotLaunched if launch.boot_id == host.boot_id => exit::never_launched(),
         // The outcome is unknown, because a power loss may have discarded the launch spec.

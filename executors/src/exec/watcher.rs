@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::time::{Duration, Instant};
 
+use berth_shim::process::Pidfd;
 use berth_shim::record::FailureSource;
 use berth_shim::supervisor::fork_server::ShimMessage;
 use berth_types::id::AttemptHandle;
@@ -16,6 +17,7 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
+use super::idle_shims::ReusableShim;
 use super::request::{Request, Spawned, WatcherHandle};
 use super::straggler::{Straggler, Stragglers};
 use super::{Host, lost, recovery};
@@ -224,8 +226,9 @@ impl Watcher {
         let Some(mut watched) = self.attempts.remove(&attempt) else { return Ok(()) };
         let Some(reusable) = watched.reusable.take() else { return Ok(()) };
         let _ = self.epoll.delete(&reusable.channel);
+        let mut idle = None;
         match std::mem::replace(&mut watched.phase, Phase::Polled) {
-            Phase::Supervised { shim, .. } if is_free => self.host.idle_shims.add(shim, reusable),
+            Phase::Supervised { shim, .. } if is_free => idle = Some((shim, reusable)),
             Phase::Supervised { shim, status } if self.watch(&shim, Source::Shim(attempt)) => {
                 watched.phase = Phase::Supervised { shim, status };
             }
@@ -235,7 +238,7 @@ impl Watcher {
         is_free
             .then(|| self.read_end(attempt))
             .flatten()
-            .map_or(Ok(()), |straggler| self.report_end(straggler))
+            .map_or(Ok(()), |straggler| self.report_end(straggler, idle))
     }
 
     /// Handles the exit of a shim.
@@ -274,7 +277,7 @@ impl Watcher {
     /// Reports an attempt's result, immediately or once its processes have exited.
     fn finish(&mut self, straggler: Straggler) -> Result<(), SinkClosed> {
         match self.stragglers.admit(&self.host, straggler) {
-            Some(straggler) => self.report_end(straggler),
+            Some(straggler) => self.report_end(straggler, None),
             None => Ok(()),
         }
     }
@@ -286,16 +289,27 @@ impl Watcher {
         self.unreaped.retain(is_alive);
     }
 
-    fn report_end(&mut self, straggler: Straggler) -> Result<(), SinkClosed> {
+    /// Releases an attempt's resources, including its shim if that is `idle`, and reports its result.
+    fn report_end(
+        &mut self,
+        straggler: Straggler,
+        idle: Option<(Pidfd, ReusableShim)>,
+    ) -> Result<(), SinkClosed> {
         let Straggler { attempt, name, reported_start, end, .. } = straggler;
         self.host.config.devices.release(attempt);
         self.host.config.secrets.remove(Kind::Exec, &name);
-        let is_recycled = self.host.cgroups().is_some_and(|cgroups| cgroups.recycle(&name, &end));
+        let slot =
+            idle.as_ref().and(self.host.cgroups()).and_then(|cgroups| cgroups.release_slot(&name, &end));
+        let is_recycled =
+            slot.is_some() || self.host.cgroups().is_some_and(|cgroups| cgroups.recycle(&name, &end));
         if is_recycled {
             self.host.release_network(&name);
         }
         if is_recycled || self.remove_cgroup(&name) {
             self.cleared.insert(name);
+        }
+        if let Some((shim, reusable)) = idle {
+            self.host.idle_shims.add(shim, ReusableShim { slot, ..reusable });
         }
         // A short task can end before its start was reported.
         if let (None, Some(at)) = (reported_start, end.started) {
@@ -353,7 +367,7 @@ impl Watcher {
         self.host.idle_shims.expire(now);
         self.host.cgroups().inspect(|cgroups| cgroups.remove_old_spares(now));
         for straggler in self.stragglers.take_finished(&self.host, now) {
-            self.report_end(straggler)?;
+            self.report_end(straggler, None)?;
         }
         for watched in self.attempts.values_mut() {
             let groups = self.host.cgroups().map(|cgroups| cgroups.groups(&watched.name));

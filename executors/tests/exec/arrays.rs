@@ -17,7 +17,9 @@ use berth_types::time::Millis;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid};
 
-use crate::fixture::{Agent, ExecFixture, IN_ARRAY, has_cgroups, wait_for};
+use crate::fixture::{Agent, ExecFixture, IN_ARRAY, SHARED, has_cgroups, wait_for};
+
+mod shared;
 
 const USER: u32 = 1_900_000_011;
 /// Maximum number of tries to get two tasks to run in the same shim. On a slow host, a shim may exit before
@@ -48,7 +50,8 @@ impl Array {
 
     /// Returns a task that waits until its shim has written the run record, and then runs `script`.
     fn task(&self, script: &str) -> Launch {
-        let mut launch = self.fixture.script(&format!("until test -e go; do sleep 0.05; done; {script}"));
+        let mut launch =
+            self.fixture.script(&format!("until test -e go; do sleep 0.05; done; rm go; {script}"));
         launch.params.user = Some(USER);
         launch
     }
@@ -98,7 +101,7 @@ fn task_sees_no_files_or_processes_of_previous_task() {
     assert_eq!((end.reason, end.output), (EndReason::FailedExit(3), b"a=b\n".to_vec()));
     let end = array.agent.wait_ended(&second);
     assert_eq!((end.reason, end.output), (EndReason::Succeeded, Vec::new()));
-    assert_eq!(array.output(&second), "0\ngo\n1\nend\n");
+    assert_eq!(array.output(&second), "0\n1\nend\n");
 }
 
 #[test]

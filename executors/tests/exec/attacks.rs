@@ -49,6 +49,10 @@ fn script(fixture: &ExecFixture, user: u32, script: &str) -> Launch {
 
 /// Runs a script as `user` and returns its stdout.
 fn run(fixture: &ExecFixture, agent: &mut Agent, user: u32, text: &str) -> String {
+    if crate::fixture::SHARED.get() {
+        // The script inherits the cgroup and mounts of this task.
+        agent.run_to_completion(&script(fixture, user, "sleep 0.1"));
+    }
     // Check that the task runs in the expected kind of sandbox. `$PPID` is 0 only in a warm (reusable)
     // sandbox, where the task's parent is outside its PID namespace.
     let is_warm = crate::fixture::IN_ARRAY.get() && nix::unistd::Uid::effective().is_root();
@@ -66,6 +70,14 @@ fn array_tasks_are_isolated_like_other_tasks() {
     crate::fixture::IN_ARRAY.set(true);
     check_isolation();
     image_replaces_host_files_and_cannot_escape();
+}
+
+#[test]
+fn tasks_in_a_shared_sandbox_are_isolated_like_other_tasks() {
+    crate::fixture::SHARED.set(true);
+    array_tasks_are_isolated_like_other_tasks();
+    agent_data_is_hidden_from_array_tasks_in_any_location();
+    clone_parent_sibling_does_not_keep_shim_alive();
 }
 
 #[test]

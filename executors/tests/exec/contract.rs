@@ -1,9 +1,9 @@
 //! Runs the executor contract tests against the exec executor: with the best isolation that this host
-//! supports, in the warm sandbox of an array, and without isolation.
+//! supports, in the warm or shared sandbox of an array, and without isolation.
 
 use berth_executors::exec::IsolationChoice;
 
-use crate::fixture::{ExecFixture, IN_ARRAY};
+use crate::fixture::{ExecFixture, IN_ARRAY, SHARED};
 
 mod isolated {
     use super::*;
@@ -14,6 +14,14 @@ mod warm {
     use super::*;
     berth_executors::contract_suite!({
         IN_ARRAY.set(true);
+        ExecFixture::new(IsolationChoice::Best)
+    });
+}
+
+mod shared {
+    use super::*;
+    berth_executors::contract_suite!({
+        SHARED.set(true);
         ExecFixture::new(IsolationChoice::Best)
     });
 }

@@ -33,6 +33,8 @@ static FIXTURES: AtomicU64 = AtomicU64::new(0);
 thread_local! {
     /// If true, the tasks that this test launches belong to a task array.
     pub(crate) static IN_ARRAY: Cell<bool> = const { Cell::new(false) };
+    /// If true, they also have `share_sandbox`.
+    pub(crate) static SHARED: Cell<bool> = const { Cell::new(false) };
     /// If true, the tasks that this test launches are forked by a Python preloader, and then exec their command.
     pub(crate) static FORKED: Cell<bool> = const { Cell::new(false) };
 }
@@ -74,7 +76,9 @@ pub(crate) struct ExecFixture {
 
 impl ExecFixture {
     pub(crate) fn new(isolation: IsolationChoice) -> ExecFixture {
-        let dir = tempfile::tempdir().unwrap();
+        // Mounts are not shared if the agent's directory is under `/tmp`.
+        let outside_tmp = || std::fs::create_dir_all("/opt").and_then(|()| tempfile::tempdir_in("/opt")).ok();
+        let dir = SHARED.get().then(outside_tmp).flatten().unwrap_or_else(|| tempfile::tempdir().unwrap());
         let number = FIXTURES.fetch_add(1, Ordering::Relaxed);
         let cgroup_root = format!("berth-test-{}-{number}", std::process::id());
         let dirs = AttemptDirs::new(dir.path().to_owned());
@@ -141,16 +145,15 @@ impl ExecFixture {
 
     pub(crate) fn command(&self, command: &[&str]) -> Launch {
         let (attempt, dir) = self.dirs.new_attempt();
-        let program = program(command);
-        let mut env = vec![("PATH".into(), "/usr/local/bin:/usr/bin:/bin".into())];
-        env.extend(self.env());
+        let mut params = self.params(program(command));
+        params.env.insert(0, ("PATH".into(), "/usr/local/bin:/usr/bin:/bin".into()));
         Launch {
             attempt,
             name: format!("run.step.0.{attempt}"),
             dir,
             boot_id: boot_id().unwrap(),
             contact: PathBuf::new(),
-            params: assignment::Launch { env, ..test_launch(program) },
+            params,
         }
     }
 
@@ -236,8 +239,11 @@ impl Harness for ExecFixture {
         self.read_log(launch, Stream::Stdout)
     }
 
-    fn env(&self) -> Vec<(String, String)> {
-        Vec::from_iter(IN_ARRAY.get().then(|| ("BERTH_TASK_COUNT".into(), "9".into())))
+    fn params(&self, program: Program) -> assignment::Launch {
+        let mut params = test_launch(program);
+        params.env = Vec::from_iter(IN_ARRAY.get().then(|| ("BERTH_TASK_COUNT".into(), "9".into())));
+        params.runtime.share_sandbox = SHARED.get();
+        params
     }
 
     fn outlives_executor(&self) -> bool {

@@ -70,6 +70,7 @@ fn sample_spec(boot_id: String) -> LaunchSpec {
         venv: None,
         bytecode: None,
         preload: None,
+        share_sandbox: false,
         shim_cgroups: vec![],
         stop_with: None,
         stop: Default::default(),

@@ -94,8 +94,8 @@ impl Disk for SharedDisk {
         self.lock().write(path, bytes, durability)
     }
 
-    fn create(&mut self, dirs: &[NewDir]) -> io::Result<()> {
-        self.lock().create(dirs)
+    fn create(&mut self, dirs: &[NewDir], durability: Durability) -> io::Result<()> {
+        self.lock().create(dirs, durability)
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {

@@ -75,6 +75,8 @@ pub struct LaunchSpec {
     pub bytecode: Option<BuildSpec>,
     /// The process from which to fork the task, if it can run in a warm sandbox.
     pub preload: Option<PreloadSpec>,
+    /// If true, the task may inherit the cgroups and mounts of its predecessor, and its result is not synced.
+    pub share_sandbox: bool,
     /// The task's cgroups, already created and configured. May be empty.
     pub cgroups: CgroupSet,
     /// The cgroups that the shim moves itself into, so that its resource usage is not charged to the agent.
@@ -355,6 +357,7 @@ impl Record for LaunchSpec {
         if let Some(dir) = &self.run_dir {
             fields.put("run_dir", dir.display());
         }
+        fields.put_optional("share_sandbox", self.share_sandbox.then_some(true));
         if self.needs_run_dir {
             fields.put("needs_run_dir", true);
         }
@@ -415,6 +418,7 @@ impl Record for LaunchSpec {
             environment,
             secret_environment,
             run_dir: fields.get("run_dir")?,
+            share_sandbox: fields.get("share_sandbox")?.unwrap_or_default(),
             needs_run_dir: fields.get("needs_run_dir")?.unwrap_or_default(),
             namespaces: fields.require("namespaces")?,
             sandbox: SandboxSpec::from_fields(fields)?,

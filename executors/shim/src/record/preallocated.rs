@@ -9,7 +9,6 @@ use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 
 use crate::record::format::{self, Record};
-use crate::record::fsync;
 
 /// Bytes to preallocate, which is more than any record needs.
 const RESERVED_BYTES: i64 = 4096;
@@ -40,15 +39,14 @@ impl PreallocatedRecord {
         Ok(PreallocatedRecord { file, path })
     }
 
-    /// Writes the record and renames the file to `path`, so that it appears there atomically. The record is
-    /// durable when the call returns. A power failure during the call can leave an incomplete record, which
-    /// readers treat as missing.
+    /// Writes the record and renames the file to `path`, so that it appears there atomically. Returns the file,
+    /// which is not synced yet. A power failure can leave an incomplete record, which readers treat as missing.
     ///
     /// # Errors
     /// Returns an error if the file cannot be written or renamed.
-    pub(crate) fn publish(self, record: &impl Record, path: &Path) -> io::Result<()> {
+    pub(crate) fn publish(self, record: &impl Record, path: &Path) -> io::Result<File> {
         self.file.write_all_at(&record.encode(), 0)?;
         fs::rename(&self.path, path)?;
-        fsync::sync_new(&self.file, path)
+        Ok(self.file)
     }
 }

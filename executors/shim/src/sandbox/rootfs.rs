@@ -12,7 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
+use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2, renameat};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, mknod};
 use nix::unistd::{chdir, fchdir, mkdir, pivot_root, symlinkat};
@@ -92,6 +92,11 @@ pub(crate) struct Rootfs {
 #[derive(Debug)]
 enum MountOp {
     Dir(CString),
+    /// Renames a directory, along with the mount points in it.
+    Rename {
+        from: CString,
+        to: CString,
+    },
     File(CString),
     Symlink {
         at: CString,
@@ -268,7 +273,7 @@ impl Rootfs {
 }
 
 /// Returns the cgroup to mount in the sandbox. v1 cgroups are not mounted.
-fn visible_cgroup(spec: &LaunchSpec) -> Option<&Path> {
+pub(super) fn visible_cgroup(spec: &LaunchSpec) -> Option<&Path> {
     spec.cgroups.unified.as_deref().filter(|_| spec.cgroups.v1.is_empty())
 }
 
@@ -286,6 +291,7 @@ impl MountOp {
     fn apply(&self) -> Result<(), Errno> {
         let none: Option<&CStr> = None;
         match self {
+            MountOp::Rename { from, to } => renameat(AT_FDCWD, from.as_c_str(), AT_FDCWD, to.as_c_str()),
             MountOp::Dir(path) => mkdir(path.as_c_str(), Mode::from_bits_truncate(0o755)),
             MountOp::File(path) => mknod(path.as_c_str(), SFlag::S_IFREG, Mode::from_bits_truncate(0o644), 0),
             MountOp::Symlink { at, to } => symlinkat(to.as_c_str(), AT_FDCWD, at.as_c_str()),

@@ -28,6 +28,7 @@ use crate::progress::socket;
 use crate::record::{FileSpec, LaunchSpec, PreloadSpec, SandboxSpec};
 use crate::sandbox::init;
 use crate::sandbox::rootfs::{RootKind, Rootfs, TaskMounts};
+use crate::sandbox::shared::SharedMounts;
 use crate::sys::{self, Namespaces};
 
 /// Maximum age at which a warm sandbox is still reused. The limit ensures that tasks soon see changes to the
@@ -52,6 +53,8 @@ pub(crate) struct WarmSandbox {
     ipc: Option<IpcNamespace>,
     /// The progress socket that the tasks share.
     progress: UnixDatagram,
+    /// The mounts that consecutive tasks use. `None` if each task gets new ones.
+    pub(crate) shared: Option<SharedMounts>,
     key: SandboxKey,
     created_at: Instant,
 }
@@ -163,6 +166,7 @@ impl WarmSandbox {
             root,
             ipc,
             progress,
+            shared: None,
             key,
             created_at: Instant::now(),
         };
@@ -171,6 +175,21 @@ impl WarmSandbox {
         // can use a warm sandbox.
         sys::drop_capabilities(&[]);
         Some(warm)
+    }
+
+    /// Gives the previous task's directories to the attempt in the current directory, if possible. If this returns true,
+    /// the task must run in this sandbox.
+    pub(crate) fn hand_over_dirs(&mut self, spec: &LaunchSpec) -> bool {
+        self.shared = self.shared.take().filter(|shared| self.can_run(spec) && shared.hand_over(spec));
+        self.shared.is_some()
+    }
+
+    /// Plans what the task in the attempt directory `dir` must do after [`WarmSandbox::enter`].
+    pub(crate) fn plan_mounts(&self, dir: &Path, spec: &LaunchSpec) -> io::Result<TaskMounts> {
+        match &self.shared {
+            Some(shared) => TaskMounts::inherit(&shared.dir, dir, spec),
+            None => TaskMounts::plan(dir, spec),
+        }
     }
 
     /// Returns true if the last task has left nothing in an IPC namespace that the next one can reuse.
@@ -214,10 +233,13 @@ impl WarmSandbox {
         child
     }
 
-    /// Enters a copy of the warm sandbox's mount namespace.
+    /// Enters the shared mount namespace, or else a copy of the warm sandbox's.
     ///
     /// Runs between clone and exec: allocates nothing.
     pub(crate) fn enter(&self) -> Result<(), Errno> {
+        if let Some(shared) = &self.shared {
+            return setns(&shared.namespace, CloneFlags::CLONE_NEWNS);
+        }
         setns(&self.init, CloneFlags::CLONE_NEWNS)?;
         unshare(CloneFlags::CLONE_NEWNS)
     }

@@ -26,6 +26,7 @@ use crate::record::{
     BuildSpec, EXIT_FILE, ExitRecord, LaunchSpec, Outcome, RUN_FILE, Record, RunRecord, format, fsync,
 };
 use crate::sandbox::rootfs::{TASK_DIR, TMP_DIR};
+use crate::sandbox::shared::{MountSources, SharedMounts};
 use crate::sandbox::warm::WarmSandbox;
 use crate::supervisor::control::Server;
 use crate::supervisor::{self, Supervisor, TaskResult, fork_server};
@@ -106,7 +107,10 @@ impl Shim<'_> {
     /// Runs the attempt in the current directory and records its result.
     fn serve(&mut self, mut spec: LaunchSpec) -> io::Result<()> {
         let dir = std::env::current_dir()?;
-        create_task_dirs(Path::new("."), &spec)?;
+        let inherits_dirs = self.warm.as_mut().is_some_and(|warm| warm.hand_over_dirs(&spec));
+        if !inherits_dirs {
+            create_task_dirs(Path::new("."), &spec)?;
+        }
         let (_bytecode_lease, compilation) = lease_bytecode(&mut spec).unzip();
         // Prepare the files and secrets before creating the run record, whose existence suggests that the
         // task has started.
@@ -123,7 +127,9 @@ impl Shim<'_> {
             build.map(Preparation::Environment).or(compilation.flatten().map(Preparation::Bytecode))
         });
         self.reusable &= matches!(build, Ok(None));
-        self.select_sandbox(&spec, &dir);
+        if !inherits_dirs {
+            self.select_sandbox(&spec, &dir);
+        }
         let mut resources = Resources::new(&spec, self.warm.as_ref())?;
         match build.and_then(|build| self.start(&spec, &dir, build, &mut resources.control)) {
             Ok((task, preparation)) => {
@@ -132,7 +138,7 @@ impl Shim<'_> {
             Err(error) => {
                 self.reusable = false;
                 let record = ExitRecord::not_started(error.to_string(), error.failure_source());
-                resources.exit.publish(&record, Path::new(EXIT_FILE))?;
+                publish_exit_record(resources.exit, &record, &spec)?;
                 notify_agent(&format!("failed {error}"));
             }
         }
@@ -176,8 +182,19 @@ impl Shim<'_> {
                 self.preloader = Some(preloader);
                 Ok((imports, Some(Preparation::Imports)))
             }
-            (None, None) => Ok((launch::launch(spec, dir, self.warm.as_ref(), None, control)?, None)),
+            (None, None) => Ok((self.launch(spec, dir, control)?, None)),
         }
+    }
+
+    /// Starts the task, and keeps its new mounts if the next one may share them.
+    fn launch(&mut self, spec: &LaunchSpec, dir: &Path, control: &mut Server) -> Result<Task, launch::Error> {
+        let Some(warm) = self.warm.as_mut().filter(|warm| warm.shared.is_none()) else {
+            return launch::launch(spec, dir, self.warm.as_ref(), None, control);
+        };
+        let sources = MountSources::inspect(spec);
+        let task = launch::launch(spec, dir, Some(warm), None, control)?;
+        warm.shared = sources.and_then(|sources| SharedMounts::capture(task.child, dir, sources));
+        Ok(task)
     }
 
     /// Supervises a started task and records its result. Returns true if the task has no processes left, no new ones can
@@ -190,15 +207,16 @@ impl Shim<'_> {
         preparation: Option<Preparation>,
         resources: Resources,
     ) -> io::Result<bool> {
-        let Resources { control, progress, mut run, exit } = resources;
+        let Resources { control, progress, mut run, exit, earlier_cpu_us } = resources;
         let started_ms = clock::wall_ms();
         let started_boot_ms = clock::boot_ms();
         notify_agent(&format!("started {started_ms}"));
         let child = task.child.as_raw();
         let mut supervisor = Supervisor::new(spec, task, control, progress, &self.sigchld);
-        if spec.preload.is_some() && self.warm.is_none() && preparation.is_none() {
+        if (spec.preload.is_some() || spec.share_sandbox) && self.warm.is_none() && preparation.is_none() {
+            let field = if spec.share_sandbox { "share_sandbox" } else { "preload" };
             let reason = spec.warm_sandbox_obstacle().unwrap_or("this node cannot reuse the task's sandbox");
-            supervisor.log(&format!("warning: `preload` has no effect, because {reason}"));
+            supervisor.log(&format!("warning: `{field}` has no effect, because {reason}"));
         }
         if self.warm.is_none() || preparation.is_some() || !supervisor.exits_within(FAST_PATH_WINDOW) {
             if let Err(error) = supervisor.periodic_check() {
@@ -229,10 +247,13 @@ impl Shim<'_> {
             }
             None => supervisor.run(),
         };
-        let mut record = exit_record(spec, result, started_ms, started_boot_ms);
+        let mut record = exit_record(spec, result, started_ms, started_boot_ms, earlier_cpu_us);
         record.memory_peak += self.preloader.as_ref().map_or(0, Preloader::memory);
-        fsync::sync_output(Path::new("."));
-        write_exit_record(exit, &record)?;
+        if let Some(warm) = &mut self.warm {
+            warm.shared =
+                warm.shared.take().filter(|_| !record.has_survivors).and_then(|shared| shared.release(dir));
+        }
+        write_exit_record(exit, &record, spec)?;
         if record.has_survivors {
             log_line("some of the task's processes survived SIGKILL");
             supervisor.kill_survivors();
@@ -369,6 +390,8 @@ struct Resources {
     control: Server,
     progress: ProgressSocket,
     exit: PreallocatedRecord,
+    /// The CPU time that earlier tasks have used in the same cgroup.
+    earlier_cpu_us: u64,
     /// The run record file. It is created last, because a restarted agent infers from its existence that the
     /// task may have started.
     run: fs::File,
@@ -387,16 +410,28 @@ impl Resources {
             control,
             progress: ProgressSocket::new(socket, here, secrets),
             exit: PreallocatedRecord::new(Path::new(EXIT_FILE).with_extension("tmp"))?,
+            earlier_cpu_us: spec.cgroups.slot().map_or(0, |_| spec.cgroups.cpu_us()),
             run: format::create(Path::new(RUN_FILE))?,
         })
     }
 }
 
+/// Makes the task's output and then its exit record durable. With `share_sandbox`, neither is synced, and the agent
+/// ignores both after a reboot.
+fn publish_exit_record(exit: PreallocatedRecord, record: &ExitRecord, spec: &LaunchSpec) -> io::Result<()> {
+    let path = Path::new(EXIT_FILE);
+    if spec.share_sandbox {
+        return exit.publish(record, path).map(drop);
+    }
+    fsync::sync_output(Path::new("."));
+    fsync::sync_new(&exit.publish(record, path)?, path)
+}
+
 /// Writes the exit record, retrying until the disk has space. While the shim holds its lock, the agent does
 /// not consider the task lost. Gives up if the directory was deleted, since nothing would read the record.
-fn write_exit_record(exit: PreallocatedRecord, record: &ExitRecord) -> io::Result<()> {
+fn write_exit_record(exit: PreallocatedRecord, record: &ExitRecord, spec: &LaunchSpec) -> io::Result<()> {
     let path = Path::new(EXIT_FILE);
-    let mut result = exit.publish(record, path);
+    let mut result = publish_exit_record(exit, record, spec);
     if let Err(error) = &result {
         log_line(&format!("cannot write {EXIT_FILE}; will retry: {error}"));
     }
@@ -411,12 +446,18 @@ fn write_exit_record(exit: PreallocatedRecord, record: &ExitRecord) -> io::Resul
     result
 }
 
-fn exit_record(spec: &LaunchSpec, result: TaskResult, started_ms: u64, started_boot_ms: u64) -> ExitRecord {
+fn exit_record(
+    spec: &LaunchSpec,
+    result: TaskResult,
+    started_ms: u64,
+    started_boot_ms: u64,
+    earlier_cpu_us: u64,
+) -> ExitRecord {
     let cgroups = &spec.cgroups;
     let (memory_peak, cpu_ms) = if cgroups.is_empty() {
         usage_of_children()
     } else {
-        (cgroups.memory_peak(), cgroups.cpu_us() / 1000)
+        (cgroups.memory_peak(), cgroups.cpu_us().saturating_sub(earlier_cpu_us) / 1000)
     };
     ExitRecord {
         outcome: result.outcome,

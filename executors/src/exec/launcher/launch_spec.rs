@@ -151,6 +151,7 @@ impl Launcher {
             venv: None,
             bytecode: None,
             preload: None,
+            share_sandbox: launch.params.runtime.share_sandbox,
             secrets: None,
             cgroups: CgroupSet::default(),
             shim_cgroups: Vec::new(),

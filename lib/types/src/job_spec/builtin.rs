@@ -375,7 +375,12 @@ impl TaskSpec {
             memory_max: None,
             env: Vec::new(),
             retry: Wait::default_retry(),
-            runtime: RuntimeOptions { timeout: None, stop: StopOptions::default(), ..other.runtime },
+            runtime: RuntimeOptions {
+                timeout: None,
+                stop: StopOptions::default(),
+                share_sandbox: false,
+                ..other.runtime
+            },
             role: other.role,
             on_disconnect: None,
             constraints: other.constraints.clone(),

@@ -1,4 +1,5 @@
-//! Runs an array of `/bin/true` tasks through a server and an agent, with the full sandbox and all fsyncs.
+//! Runs an array of `/bin/true` tasks through a server and an agent, with the full sandbox and all fsyncs,
+//! and then with `share_sandbox`.
 //! The baselines are a plain spawn loop and the other sandboxes installed on this host, none of which persist
 //! state or logs.
 
@@ -18,6 +19,8 @@ use crate::report::{Report, Size};
 
 /// Target task rate, as a fraction of the rate of a plain spawn loop.
 const TARGET: f64 = 0.35;
+/// The same with `share_sandbox`.
+const SHARED_TARGET: f64 = 0.5;
 const SHIM_BYTES_MAX: f64 = 256.0 * 1024.0;
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// How long each third-party sandbox is measured.
@@ -35,14 +38,14 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let plain = baseline::spawns(tasks)?;
     let cluster = runtime.block_on(Cluster::start(directory.path(), 1))?;
     let measured = runtime.block_on(async { tokio::time::timeout(TIMEOUT, measure(&cluster, tasks)).await });
-    let (elapsed, shim) = measured.context("timed out waiting for the tasks")??;
+    let ([rate, shared_rate], shim) = measured.context("timed out waiting for the tasks")??;
     cluster.stop()?;
     let plain = plain.mean(baseline::spawns(tasks)?);
 
-    let rate = tasks as f64 / elapsed.as_secs_f64();
     report.section(&format!("an array of {tasks} /bin/true"));
     report.note("spawn loop", &format!("{} /s", short(plain.value)));
     report.target(Row::rate("tasks", rate, &plain), TARGET);
+    report.target(Row::rate("tasks with share_sandbox", shared_rate, &plain), SHARED_TARGET);
     let mounts = HOST_DIRS.map(|dir| format!("--ro-bind-try {dir} {dir}")).join(" ");
     // Berth reuses network namespaces instead of creating one per task. For a fair comparison, do not let
     // bubblewrap create one either.
@@ -70,11 +73,12 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Runs an array of `tasks` tasks. Returns its duration, and the peak memory of the shim of a sleeping task.
-async fn measure(cluster: &Cluster, tasks: usize) -> Result<(Duration, u64)> {
+/// Runs arrays of `tasks` tasks. Returns their rates per second without and with `share_sandbox`, and the
+/// peak memory of the shim of a sleeping task.
+async fn measure(cluster: &Cluster, tasks: usize) -> Result<([f64; 2], u64)> {
     let client = cluster.client()?;
     let mut shim = None;
-    let mut sleepers = Box::pin(array(&client, 20, "[/bin/sleep, \"2\"]"));
+    let mut sleepers = Box::pin(array(&client, 20, "[/bin/sleep, \"2\"]", false));
     loop {
         tokio::select! {
             ended = &mut sleepers => break ended?,
@@ -84,15 +88,19 @@ async fn measure(cluster: &Cluster, tasks: usize) -> Result<(Duration, u64)> {
             }
         }
     }
-    let started = Instant::now();
-    Box::pin(array(&client, tasks, "[/bin/true]")).await?;
-    Ok((started.elapsed(), shim.context("no shim process was found")?))
+    let mut rates = [0.0; 2];
+    for (rate, share_sandbox) in rates.iter_mut().zip([false, true]) {
+        let started = Instant::now();
+        Box::pin(array(&client, tasks, "[/bin/true]", share_sandbox)).await?;
+        *rate = tasks as f64 / started.elapsed().as_secs_f64();
+    }
+    Ok((rates, shim.context("no shim process was found")?))
 }
 
-async fn array(client: &Client, count: usize, command: &str) -> Result<()> {
+async fn array(client: &Client, count: usize, command: &str, share_sandbox: bool) -> Result<()> {
     let text = format!(
         "{{ apiVersion: berth/v1, kind: Job, name: array, tasks: [{{ name: each, count: {count}, \
-         exec: {{ command: {command} }}, resources: {{ cpu: 50m, memory: 16Mi }} }}] }}"
+         share_sandbox: {share_sandbox}, exec: {{ command: {command} }}, resources: {{ cpu: 50m, memory: 16Mi }} }}] }}"
     );
     let submitted =
         client.submit(Submit::spec(berth_client::parse_spec("array.yaml", &text)?).start()).await?;

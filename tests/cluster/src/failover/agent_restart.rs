@@ -101,6 +101,41 @@ fn tasks_survive_agent_kill_with_correct_exit_codes() {
 }
 
 #[test]
+fn array_with_shared_sandbox_runs_each_index_once_despite_agent_kills() {
+    const COUNT: usize = 600;
+    with_cluster(1, async |cluster| {
+        let agent = cluster.add_agent("a", "1")?;
+        let dir = cluster.directory("marks")?;
+        let mut spec = specs::shell(
+            "short",
+            u32::try_from(COUNT)?,
+            "100m",
+            &format!("echo $BERTH_TASK_INDEX >> {}/ran", dir.display()),
+        )?;
+        spec.tasks[0].runtime.share_sandbox = true;
+        let client = cluster.client()?;
+        let run = client.submit(Submit::spec(spec).start()).await?.run.context("no run was started")?;
+        let ran = || fs::read_to_string(dir.join("ran")).unwrap_or_default();
+        for progress in [50, 200, 350] {
+            until(
+                "more tasks to run",
+                MINUTE,
+                async || Ok((ran().lines().count() >= progress).then_some(())),
+            )
+            .await?;
+            cluster.kill_agent(agent)?;
+            cluster.start_agent(agent)?;
+        }
+        let result = client.wait(&run).await?;
+        ensure!(result.reason == EndReason::Succeeded, "{}", result.reason);
+        let mut indexes = ran().lines().map(str::parse).collect::<Result<Vec<usize>, _>>()?;
+        indexes.sort_unstable();
+        ensure!(indexes == Vec::from_iter(0..COUNT), "{indexes:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn hung_docker_engine_at_startup_does_not_affect_exec_tasks() {
     with_cluster(1, async |cluster| {
         let engine = HungEngine::new(cluster.path());

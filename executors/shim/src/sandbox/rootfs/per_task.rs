@@ -58,6 +58,15 @@ impl TaskMounts {
         Ok(mounts)
     }
 
+    /// Plans for a mount namespace that already has the task's directories, under the name of the `previous` attempt.
+    pub(crate) fn inherit(previous: &Path, dir: &Path, spec: &LaunchSpec) -> io::Result<TaskMounts> {
+        Ok(TaskMounts {
+            ops: vec![MountOp::Rename { from: c_string(previous)?, to: c_string(dir)? }],
+            visible: [dir.join(TASK_DIR)].into_iter().chain(spec.run_dir.clone()).collect(),
+            ..TaskMounts::default()
+        })
+    }
+
     /// Returns the mounts of a process that belongs to no attempt: only temporary directories, in memory.
     pub(crate) fn scratch() -> io::Result<TaskMounts> {
         let mut mounts = TaskMounts::default();

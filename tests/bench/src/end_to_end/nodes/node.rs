@@ -147,7 +147,7 @@ impl Disk for NoDisk {
         Ok(())
     }
 
-    fn create(&mut self, _: &[NewDir]) -> io::Result<()> {
+    fn create(&mut self, _: &[NewDir], _: Durability) -> io::Result<()> {
         Ok(())
     }
 
