@@ -150,7 +150,7 @@ impl Reports {
 
 /// Returns an upper bound on a report's size, both in a message and in the Raft log.
 fn max_encoded_size(report: &AttemptReport) -> usize {
-    REPORT_OVERHEAD + stored::write(report, u32::MAX).len()
+    REPORT_OVERHEAD + stored::encoded_len(report)
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ pub use schedule::{from_proto as schedule_from_proto, to_proto as schedule_to_pr
 /// # Errors
 /// Returns [`ErrorKind::SpecTooLarge`] if the spec does not fit.
 pub fn check_size(spec: &JobSpec) -> Result<(), Error> {
-    let len = stored::write(spec, u32::MAX).len();
+    let len = stored::encoded_len(spec);
     if len <= SPEC_BYTES_MAX { Ok(()) } else { Err(Error::new(ErrorKind::SpecTooLarge { len })) }
 }
 

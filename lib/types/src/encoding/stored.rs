@@ -18,6 +18,13 @@ pub trait Stored: Sized {
     /// Appends the encoded value.
     fn write(&self, to: &mut Writer);
 
+    /// Returns true if the value is known to encode to all zeros, so that a record can omit it without encoding it first.
+    /// Most fields of a spec are like that. Returning false is always correct.
+    #[inline]
+    fn encodes_to_zeros(&self) -> bool {
+        false
+    }
+
     /// Decodes a value from the front of the input.
     ///
     /// # Errors
@@ -129,6 +136,11 @@ macro_rules! stored {
                 fields.end();
             }
 
+            #[inline]
+            fn encodes_to_zeros(&self) -> bool {
+                $($crate::encoding::stored::Stored::encodes_to_zeros(&self.$field))&&+
+            }
+
             fn read(from: &mut $crate::encoding::stored::Reader<'_>) -> Result<Self, $crate::encoding::stored::Error> {
                 let present = from.fields(stringify!($name), const { $crate::encoding::stored::bits(&[$($number),+]) })?;
                 $(let $field = from.field(present, $number)?;)+
@@ -142,6 +154,11 @@ macro_rules! stored {
             fn write(&self, to: &mut $crate::encoding::stored::Writer) {
                 let $name(inner) = self;
                 $crate::encoding::stored::Stored::write(inner, to);
+            }
+
+            #[inline]
+            fn encodes_to_zeros(&self) -> bool {
+                $crate::encoding::stored::Stored::encodes_to_zeros(&self.0)
             }
 
             #[inline]
@@ -281,9 +298,12 @@ impl Fields<'_> {
     /// Writes a field, unless it has its default value or was added at a later feature level.
     #[inline]
     pub(crate) fn put<T: Stored>(&mut self, number: u64, since: u32, value: &T) {
-        if since > self.to.level {
-            return;
+        if since <= self.to.level && !value.encodes_to_zeros() {
+            self.write(number, since, value);
         }
+    }
+
+    fn write<T: Stored>(&mut self, number: u64, since: u32, value: &T) {
         let before = self.to.bytes.len();
         value.write(self.to);
         let written = &self.to.bytes[before..];
@@ -403,9 +423,12 @@ impl<'a> Reader<'a> {
         if length <= self.bytes.len() { Ok(length) } else { Err(Error::Truncated) }
     }
 
-    fn list<T: Stored, L: FromIterator<T>>(&mut self) -> Result<L, Error> {
-        let length = self.length()?;
-        (0..length).map(|_| T::read(self)).collect()
+    #[inline]
+    fn list<T: Stored, L: Default + FromIterator<T>>(&mut self) -> Result<L, Error> {
+        match self.length()? {
+            0 => Ok(L::default()),
+            length => (0..length).map(|_| T::read(self)).collect(),
+        }
     }
 }
 

@@ -15,6 +15,11 @@ macro_rules! numbers {
             }
 
             #[inline]
+            fn encodes_to_zeros(&self) -> bool {
+                *self == 0
+            }
+
+            #[inline]
             fn read(from: &mut Reader<'_>) -> Result<Self, Error> {
                 <$int>::try_from(from.number()?).map_err(|_| Error::OutOfRange)
             }
@@ -43,6 +48,11 @@ impl Stored for u8 {
     }
 
     #[inline]
+    fn encodes_to_zeros(&self) -> bool {
+        *self == 0
+    }
+
+    #[inline]
     fn read(from: &mut Reader<'_>) -> Result<Self, Error> {
         from.take(1).map(|byte| byte[0])
     }
@@ -52,6 +62,11 @@ impl Stored for bool {
     #[inline]
     fn write(&self, to: &mut Writer) {
         u8::from(*self).write(to);
+    }
+
+    #[inline]
+    fn encodes_to_zeros(&self) -> bool {
+        !*self
     }
 
     #[inline]
@@ -105,6 +120,11 @@ impl Stored for String {
         to.string(self);
     }
 
+    #[inline]
+    fn encodes_to_zeros(&self) -> bool {
+        self.is_empty()
+    }
+
     fn read(from: &mut Reader<'_>) -> Result<Self, Error> {
         let length = from.length()?;
         let text = std::str::from_utf8(from.take(length)?).map_err(|_| Error::InvalidUtf8)?;
@@ -123,6 +143,11 @@ impl<T: Stored> Stored for Option<T> {
     }
 
     #[inline]
+    fn encodes_to_zeros(&self) -> bool {
+        self.is_none()
+    }
+
+    #[inline]
     fn read(from: &mut Reader<'_>) -> Result<Self, Error> {
         bool::read(from)?.then(|| T::read(from)).transpose()
     }
@@ -132,6 +157,11 @@ impl<T: Stored> Stored for Vec<T> {
     fn write(&self, to: &mut Writer) {
         to.length(self.len());
         self.iter().for_each(|item| item.write(to));
+    }
+
+    #[inline]
+    fn encodes_to_zeros(&self) -> bool {
+        self.is_empty()
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, Error> {
@@ -145,6 +175,11 @@ impl<T: Stored, const N: usize> Stored for smallvec::SmallVec<[T; N]> {
         self.iter().for_each(|item| item.write(to));
     }
 
+    #[inline]
+    fn encodes_to_zeros(&self) -> bool {
+        self.is_empty()
+    }
+
     fn read(from: &mut Reader<'_>) -> Result<Self, Error> {
         from.list()
     }
@@ -154,6 +189,11 @@ impl<T: Stored + Ord> Stored for BTreeSet<T> {
     fn write(&self, to: &mut Writer) {
         to.length(self.len());
         self.iter().for_each(|item| item.write(to));
+    }
+
+    #[inline]
+    fn encodes_to_zeros(&self) -> bool {
+        self.is_empty()
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, Error> {
@@ -169,6 +209,11 @@ impl<K: Stored + Ord, V: Stored> Stored for BTreeMap<K, V> {
             key.write(to);
             value.write(to);
         }
+    }
+
+    #[inline]
+    fn encodes_to_zeros(&self) -> bool {
+        self.is_empty()
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, Error> {
