@@ -131,7 +131,7 @@ pub(crate) struct Trial {
 
 pub(super) fn try_launch(state: &State, handle: AttemptHandle) -> Trial {
     let context = LaunchContext::new(state, state.attempt(handle), date_in_utc);
-    Trial { error: context.launch().err(), work: context.budget.spent() }
+    Trial { error: context.launch_without_identity().err(), work: context.budget.spent() }
 }
 
 /// Renders the templates for the next attempt of a control task. Also returns the work, as in [`Trial::work`].

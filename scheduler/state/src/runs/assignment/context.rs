@@ -31,6 +31,23 @@ const PIECE_WORK: usize = 16;
 /// The memory of an argument apart from its text.
 const ARGUMENT_BYTES: usize = 24;
 
+type EnvValue = fn(&LaunchContext<'_>) -> Result<String, Error>;
+
+/// The environment variables that every attempt has.
+const IDENTITY_ENV: [(&str, EnvValue); 9] = [
+    ("BERTH_TENANT", |context| Ok(context.tenant.to_owned())),
+    ("BERTH_JOB", |context| Ok(context.job.to_owned())),
+    ("BERTH_RUN_ID", |context| Ok(context.run.id.to_string())),
+    ("BERTH_LOGICAL_DATE", |context| Ok(context.run.logical_date.rfc3339())),
+    ("BERTH_TASK", |context| Ok(context.spec.name.clone())),
+    ("BERTH_TASK_INDEX", |context| Ok(context.index.to_string())),
+    ("BERTH_TASK_COUNT", |context| Ok(context.step.size.to_string())),
+    ("BERTH_ATTEMPT", |context| Ok(context.number.to_string())),
+    ("BERTH_NODE", |context| context.node_name()),
+];
+/// An upper bound on the encoded size of [`IDENTITY_ENV`], whose values are names and numbers.
+const IDENTITY_ENV_BYTES: usize = 640;
+
 /// The records that supply an attempt's template variables.
 pub(super) struct LaunchContext<'a> {
     pub(super) state: &'a State,
@@ -147,6 +164,17 @@ impl<'a> LaunchContext<'a> {
     }
 
     pub(super) fn launch(&self) -> Result<Launch, Error> {
+        let mut launch = self.launch_without_identity()?;
+        let mut env = Vec::with_capacity(IDENTITY_ENV.len() + launch.env.len());
+        for (name, value) in IDENTITY_ENV {
+            env.push((name.to_owned(), value(self)?));
+        }
+        env.append(&mut launch.env);
+        Ok(Launch { env, ..launch })
+    }
+
+    /// Builds the launch spec except for [`IDENTITY_ENV`]. It fails exactly when [`LaunchContext::launch`] does.
+    pub(super) fn launch_without_identity(&self) -> Result<Launch, Error> {
         let spec = self.spec;
         self.charge_in_advance()?;
         let mut launch = Launch {
@@ -188,7 +216,7 @@ impl<'a> LaunchContext<'a> {
         self.add_env(&mut launch)?;
         launch.needs_inputs = !self.deferred.borrow().is_empty()
             || launch.files.iter().any(|file| matches!(file.source, FileSource::Output { .. }));
-        self.budget.reach_bytes(stored::encoded_len(&launch))?;
+        self.budget.reach_bytes(stored::encoded_len(&launch) + IDENTITY_ENV_BYTES)?;
         Ok(launch)
     }
 
@@ -313,20 +341,9 @@ impl<'a> LaunchContext<'a> {
         }
     }
 
+    /// Adds all environment variables but those in [`IDENTITY_ENV`].
     fn add_env(&self, launch: &mut Launch) -> Result<(), Error> {
-        let mut env: Vec<(String, String)> = [
-            ("BERTH_TENANT", self.tenant.to_owned()),
-            ("BERTH_JOB", self.job.to_owned()),
-            ("BERTH_RUN_ID", self.run.id.to_string()),
-            ("BERTH_LOGICAL_DATE", self.run.logical_date.rfc3339()),
-            ("BERTH_TASK", self.spec.name.clone()),
-            ("BERTH_TASK_INDEX", self.index.to_string()),
-            ("BERTH_TASK_COUNT", self.step.size.to_string()),
-            ("BERTH_ATTEMPT", self.number.to_string()),
-            ("BERTH_NODE", self.node_name()?),
-        ]
-        .map(|(name, value)| (name.to_owned(), value))
-        .into();
+        let mut env: Vec<(String, String)> = Vec::new();
         if let Some(before) = self.run.upstream.and_then(|run| self.state.tables().runs().get(run)) {
             env.push(("BERTH_AFTER_RUN".to_owned(), before.id.to_string()));
         }
@@ -361,7 +378,9 @@ impl<'a> LaunchContext<'a> {
         let standard = env.len();
         for (name, template) in &self.spec.env {
             // Tasks rely on Berth's standard environment variables, so a spec cannot override them.
-            if env[..standard].iter().any(|(known, _)| known == name) {
+            if IDENTITY_ENV.iter().any(|(known, _)| *known == name.as_str())
+                || env[..standard].iter().any(|(known, _)| known == name)
+            {
                 continue;
             }
             if template.has_secret() {
