@@ -411,6 +411,8 @@ impl Log {
         if let Some(rejection) = self.check_admission(&view.state, &request) {
             return Err(rejection);
         }
+        // A view keeps alive everything that later entries replace.
+        drop(view);
         let timed_out = |_| {
             let message = "the leader timed out applying the request; retry with the same idempotency key";
             detail(ErrorCode::OutcomeUnknown, message)
