@@ -1,24 +1,61 @@
 //! Generates the command reference from the `--help` texts.
 
+use std::collections::BTreeMap;
+
 use clap::{Arg, Command, CommandFactory as _};
 
 use super::markdown_line;
 use crate::commands::cli::Cli;
 use crate::commands::cli::help;
 
+/// An argument is described only once if at least this many commands describe it in the same way.
+const SHARED_USES_MIN: usize = 3;
+
+/// The most frequent description of each shared argument, by its label.
+type Shared = BTreeMap<String, String>;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Row {
+    label: String,
+    description: String,
+}
+
 pub(super) fn page() -> String {
     let mut berth = help::add_examples(Cli::command()).disable_help_subcommand(true).disable_help_flag(true);
     berth.build();
+    let shared = find_shared(&berth);
     format!(
         "# Command-line reference\n\nThis page is generated from `--help`. All commands accept \
-         these options:\n{}{}{}",
-        table(berth.get_arguments().filter(|argument| argument.is_global_set())),
+         these options:\n{}{}\n## Shared arguments\n\nEach command lists which of these it accepts.\n{}{}",
+        table(berth.get_arguments().filter(|argument| argument.is_global_set()).filter_map(row)),
         after_help(&berth),
-        sections(&berth, "##"),
+        table(shared.clone().into_iter().map(|(label, description)| Row { label, description })),
+        sections(&berth, "##", &shared),
     )
 }
 
-fn sections(parent: &Command, level: &str) -> String {
+fn find_shared(berth: &Command) -> Shared {
+    let mut uses: BTreeMap<Row, usize> = BTreeMap::new();
+    let mut parents = vec![berth];
+    while let Some(parent) = parents.pop() {
+        for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
+            for row in own_rows(command) {
+                *uses.entry(row).or_default() += 1;
+            }
+            parents.push(command);
+        }
+    }
+    let mut frequent: Vec<_> = uses.into_iter().filter(|(_, count)| *count >= SHARED_USES_MIN).collect();
+    // Of several rows with one label, the map keeps the last.
+    frequent.sort_by_key(|(_, count)| *count);
+    frequent.into_iter().map(|(row, _)| (row.label, row.description)).collect()
+}
+
+fn own_rows(command: &Command) -> Vec<Row> {
+    command.get_arguments().filter(|argument| !argument.is_global_set()).filter_map(row).collect()
+}
+
+fn sections(parent: &Command, level: &str, shared: &Shared) -> String {
     let mut text = String::new();
     for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
         let about =
@@ -29,19 +66,26 @@ fn sections(parent: &Command, level: &str) -> String {
             let usage = command.clone().render_usage().to_string();
             text += &format!("\n```text\n{}\n```\n", usage.trim_start_matches("Usage: "));
         }
-        text += &table(command.get_arguments().filter(|argument| !argument.is_global_set()));
+        let (repeated, specific): (Vec<Row>, Vec<Row>) =
+            own_rows(command).into_iter().partition(|row| shared.get(&row.label) == Some(&row.description));
+        text += &table(specific.into_iter());
+        if !repeated.is_empty() {
+            // A pipe is escaped only in a table.
+            let labels: Vec<_> = repeated.iter().map(|row| row.label.replace("\\|", "|")).collect();
+            text += &format!("\n[Shared](#shared-arguments): {}\n", labels.join(", "));
+        }
         text += &after_help(command);
-        text += &sections(command, "###");
+        text += &sections(command, "###", shared);
     }
     text
 }
 
-fn table<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {
-    let rows: String = arguments.filter(|argument| !argument.is_hide_set()).map(row).collect();
+fn table(rows: impl Iterator<Item = Row>) -> String {
+    let rows: String = rows.map(|row| format!("| {} | {} |\n", row.label, row.description)).collect();
     if rows.is_empty() { rows } else { format!("\n| Argument | Description |\n|---|---|\n{rows}") }
 }
 
-fn row(argument: &Arg) -> String {
+fn row(argument: &Arg) -> Option<Row> {
     let help = argument.get_long_help().or(argument.get_help());
     let mut description: Vec<_> = help.iter().map(|help| sentence(&help.to_string())).collect();
     if argument.get_action().takes_values() {
@@ -57,16 +101,12 @@ fn row(argument: &Arg) -> String {
         );
     }
     description.extend(argument.get_env().map(|name| format!("Environment: `{}`.", name.display())));
-    if description.is_empty() && argument.is_positional() {
-        return String::new();
+    if argument.is_hide_set() || (description.is_empty() && argument.is_positional()) {
+        return None;
     }
     let short = argument.get_long().and(argument.get_short()).map(|short| format!("`-{short}`, "));
-    format!(
-        "| {}{} | {} |\n",
-        short.unwrap_or_default(),
-        markdown_line(&format!("`{argument}`")),
-        description.join(" ")
-    )
+    let label = short.unwrap_or_default() + &markdown_line(&format!("`{argument}`"));
+    Some(Row { label, description: description.join(" ") })
 }
 
 fn after_help(command: &Command) -> String {

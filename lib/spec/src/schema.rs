@@ -4,6 +4,7 @@ pub(crate) mod explain;
 #[cfg(test)]
 mod python;
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use berth_types::code::{Code, catalog};
@@ -96,10 +97,12 @@ fn variables_markdown() -> String {
     text + "\n"
 }
 
-/// Returns one Markdown table of fields per layout.
+/// Returns one Markdown table of fields per layout. A field that an earlier table has described links to it.
 fn fields_markdown() -> String {
     let mut text = String::new();
+    let mut first_titles: BTreeMap<String, &str> = BTreeMap::new();
     for layout in layouts() {
+        let mut repeated: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         let _ = write!(
             text,
             "## {}\n\n{}\n\n| Field | Default | Description |\n|---|---|---|\n",
@@ -114,7 +117,17 @@ fn fields_markdown() -> String {
                 (Presence::Optional, Some(default)) => format!("`{default}`"),
                 (Presence::Optional, None) => String::new(),
             };
-            let _ = writeln!(text, "| `{}` | {default} | {} |", field.name, field.summary());
+            let row = format!("| `{}` | {default} | {} |\n", field.name, field.summary());
+            if let Some(&title) = first_titles.get(&row) {
+                repeated.entry(title).or_default().push(field.name);
+            } else {
+                text.push_str(&row);
+                first_titles.insert(row, layout.title);
+            }
+        }
+        for (title, names) in repeated {
+            let anchor = title.replace(' ', "-").replace('.', "");
+            let _ = writeln!(text, "| `{}` |  | As in [{title}](#{anchor}). |", names.join("`, `"));
         }
         text.push('\n');
     }

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::{env, fs};
 
 use berth_json::{DESCRIPTORS, comment};
-use prost_reflect::{EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor};
+use prost_reflect::{
+    EnumDescriptor, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor,
+};
 
 use super::document;
 use crate::rest::routes::ROUTES;
@@ -17,7 +19,35 @@ const INTRODUCTION: &str = "# gRPC methods and REST paths
 
 This page lists every method in the gRPC package `berth.v1` with its REST path. It is generated from the `.proto` files and the route table. See the [API reference](api.md) for how to call them.
 The types shown are protobuf types. The [REST API](../guides/web-ui.md#rest-api) maps them to JSON as defined in `json.proto`, and each server describes the result at `/v1/openapi.json`.
+A `JobSpec` is what `Jobs/Parse` makes of a [spec](spec.md), so its types link to their `.proto` files.
+
+A field that is listed without a type is one of these:
+
+- `idempotency_key` (bytes): 16 optional bytes that the caller chooses. A retry with the same key returns the original response.
+- `page_size` (uint32): The maximum number of results per page, which is at most 1,000 and defaults to 100.
+- `page_token` (string): The previous response's `next_page_token`, or empty for the first page.
+- `next_page_token` (string): Empty on the last page.
+- `stale_ok` (bool): Lets any member respond from its local state, without contacting the leader.
+- `as_of_index` (uint64): The log index of the state that was read.
+- `index` (uint64): The log index at which the change was applied.
 ";
+
+/// The name, type and comment of each field that the introduction describes.
+const COMMON_FIELDS: [(&str, &str, &str); 7] = [
+    ("idempotency_key", "bytes", "Optional. 16 bytes."),
+    ("page_size", "uint32", "Maximum number of results per page. At most 1,000; defaults to 100."),
+    (
+        "page_token",
+        "string",
+        "The previous response's `next_page_token`. If empty, the first page is returned.",
+    ),
+    ("next_page_token", "string", "Empty on the last page."),
+    ("stale_ok", "bool", ""),
+    ("as_of_index", "uint64", ""),
+    ("index", "uint64", ""),
+];
+/// The files whose types repeat the spec reference.
+const SPEC_FILES: [&str; 2] = ["berth/v1/job_spec.proto", "berth/v1/service_spec.proto"];
 
 #[test]
 fn paths_are_never_removed() {
@@ -67,9 +97,9 @@ fn method(method: &MethodDescriptor, types: &mut Types) -> String {
     text.extend(routes.map(|route| format!("\n`{} {}`\n", route.verb, route.path)));
     text += &paragraph(&comment(&method.parent_file(), method.path()));
     text += &types
-        .fields(if method.is_client_streaming() { "Request stream" } else { "Request" }, &method.input());
+        .payload(if method.is_client_streaming() { "Request stream" } else { "Request" }, &method.input());
     text + &types
-        .fields(if method.is_server_streaming() { "Response stream" } else { "Response" }, &method.output())
+        .payload(if method.is_server_streaming() { "Response stream" } else { "Response" }, &method.output())
 }
 
 /// The messages and enums referenced so far.
@@ -79,18 +109,22 @@ struct Types {
 }
 
 impl Types {
+    /// Describes a request or a response. A larger one that several methods share is described once, as a type.
+    fn payload(&mut self, title: &str, message: &MessageDescriptor) -> String {
+        let uses = |method: &MethodDescriptor| method.input() == *message || method.output() == *message;
+        let users: usize = DESCRIPTORS.services().map(|service| service.methods().filter(uses).count()).sum();
+        if users > 1 && message.fields().count() > 2 {
+            format!("\n**{title}:** {}\n", self.message_link(message))
+        } else {
+            self.fields(title, message)
+        }
+    }
+
     fn fields(&mut self, title: &str, message: &MessageDescriptor) -> String {
         let doc = |path: &[i32]| comment(&message.parent_file(), path);
-        let rows: String = message
-            .fields()
-            .map(|field| row(field.name(), &self.field_type(&field), &doc(field.path())))
-            .collect();
-        let head = if rows.is_empty() {
-            String::new()
-        } else {
-            format!("\n| {title} | Type | Description |\n|---|---|---|\n")
-        };
-        paragraph(&doc(message.path())) + &head + &rows
+        let items =
+            message.fields().map(|field| item(field.name(), &self.field_type(&field), doc(field.path())));
+        paragraph(&doc(message.path())) + &list(title, items)
     }
 
     fn field_type(&mut self, field: &FieldDescriptor) -> String {
@@ -98,8 +132,10 @@ impl Types {
             Kind::Message(entry) if field.is_map() => {
                 format!("map to {}", self.field_type(&entry.map_entry_value_field()))
             }
-            Kind::Message(message) => self.link(message.full_name(), |types| types.fields("Field", &message)),
-            Kind::Enum(enumeration) => self.link(enumeration.full_name(), |_| values(&enumeration)),
+            Kind::Message(message) => self.message_link(&message),
+            Kind::Enum(enumeration) => {
+                self.link(&enumeration.parent_file(), enumeration.full_name(), |_| values(&enumeration))
+            }
             scalar => format!("{scalar:?}"),
         };
         match field.containing_oneof() {
@@ -110,8 +146,20 @@ impl Types {
         }
     }
 
-    fn link(&mut self, full_name: &str, describe: impl FnOnce(&mut Types) -> String) -> String {
+    fn message_link(&mut self, message: &MessageDescriptor) -> String {
+        self.link(&message.parent_file(), message.full_name(), |types| types.fields("Fields", message))
+    }
+
+    fn link(
+        &mut self,
+        file: &FileDescriptor,
+        full_name: &str,
+        describe: impl FnOnce(&mut Types) -> String,
+    ) -> String {
         let name = full_name.trim_start_matches("berth.v1.");
+        if SPEC_FILES.contains(&file.name()) {
+            return format!("[{name}](../../proto/proto/{})", file.name());
+        }
         if !self.sections.contains_key(name) {
             // Insert a placeholder first, because types can be recursive.
             self.sections.insert(name.to_owned(), String::new());
@@ -124,18 +172,44 @@ impl Types {
 
 fn values(enumeration: &EnumDescriptor) -> String {
     let doc = |path: &[i32]| comment(&enumeration.parent_file(), path);
-    let rows: String = enumeration
-        .values()
-        .map(|value| row(value.name(), &value.number().to_string(), &doc(value.path())))
-        .collect();
-    format!(
-        "{}\n| Value | Number | Description |\n|---|---|---|\n{rows}",
-        paragraph(&doc(enumeration.path()))
-    )
+    let items =
+        enumeration.values().map(|value| item(value.name(), &value.number().to_string(), doc(value.path())));
+    paragraph(&doc(enumeration.path())) + &list("Values", items)
 }
 
-fn row(name: &str, kind: &str, description: &str) -> String {
-    format!("| `{name}` | {kind} | {} |\n", description.replace('|', "\\|"))
+/// A field or an enum value.
+struct Item {
+    label: String,
+    description: String,
+}
+
+fn item(name: &str, kind: &str, description: String) -> Item {
+    if COMMON_FIELDS.contains(&(name, kind, description.as_str())) {
+        Item { label: format!("`{name}`"), description: String::new() }
+    } else {
+        Item { label: format!("`{name}` ({kind})"), description }
+    }
+}
+
+/// Lists the items without a description on one line, and each of the others on its own.
+fn list(title: &str, items: impl Iterator<Item = Item>) -> String {
+    let mut lines = Vec::new();
+    let mut undescribed = Vec::new();
+    for Item { label, description } in items {
+        if description.is_empty() {
+            undescribed.push(label);
+        } else {
+            lines.push(format!("{label}: {description}"));
+        }
+    }
+    if !undescribed.is_empty() {
+        lines.insert(0, undescribed.join(", "));
+    }
+    match lines.as_slice() {
+        [] => String::new(),
+        [line] => format!("\n**{title}:** {line}\n"),
+        _ => format!("\n**{title}:**\n\n- {}\n", lines.join("\n- ")),
+    }
 }
 
 fn paragraph(text: &str) -> String {
