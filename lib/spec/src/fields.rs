@@ -168,7 +168,7 @@ object! {
     /// A job parameter.
     ParamFields, "parameter" {
         /// Value type: `text`, `integer`, `float`, `bool` (`true` or `false`), `date` (`2026-01-31`), `timestamp`
-        /// (`2026-01-31T02:00:00Z`), `choice` (one of `options`) or `list` (a JSON array).
+        /// (`2026-01-31T02:00:00Z`), `choice` (one of `options`), `list` (a JSON array) or `json`.
         optional kind as "type": ParamType = "text", aka "kind";
         /// Value used when a run does not supply one. May reference run variables, except for a choice, a list
         /// or the `count` of a task. A parameter without a default is required.
