@@ -111,14 +111,21 @@ fn row(argument: &Arg) -> Option<Row> {
 
 fn after_help(command: &Command) -> String {
     let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-    let paragraphs = text.split_terminator("\n\n").map(|paragraph| {
-        if paragraph.contains("\n  ") {
-            format!("\n```text\n{paragraph}\n```\n")
-        } else {
-            format!("\n{}\n", markdown_line(paragraph))
-        }
-    });
+    let paragraphs =
+        text.split_terminator("\n\n").filter(|paragraph| !repeats_usage(paragraph)).map(|paragraph| {
+            if paragraph.contains("\n  ") {
+                format!("\n```text\n{paragraph}\n```\n")
+            } else {
+                format!("\n{}\n", markdown_line(paragraph))
+            }
+        });
     paragraphs.collect()
+}
+
+/// Returns whether a paragraph is a single example without options or a comment, which adds nothing to the usage line.
+fn repeats_usage(paragraph: &str) -> bool {
+    let is_plain = |character: char| character.is_ascii_alphanumeric() || " .".contains(character);
+    paragraph.strip_prefix("Examples:\n").is_some_and(|example| example.chars().all(is_plain))
 }
 
 fn sentence(text: &str) -> String {
