@@ -4,10 +4,14 @@ pub(crate) mod access;
 pub(crate) mod cli;
 pub(crate) mod cluster;
 mod completion;
+#[cfg(feature = "daemons")]
 pub(crate) mod daemon;
 pub(crate) mod data;
 pub(crate) mod jobs;
+#[cfg(not(feature = "daemons"))]
+mod omitted;
 pub(crate) mod runs;
+mod shutdown;
 
 use std::ffi::OsString;
 use std::pin::pin;
@@ -15,6 +19,8 @@ use std::pin::pin;
 use crate::commands::access::login;
 use crate::commands::cli::{Cli, Command, help};
 use crate::commands::jobs::explain;
+#[cfg(not(feature = "daemons"))]
+use crate::commands::omitted as daemon;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::session::Session;

@@ -41,7 +41,9 @@ use self::executors::ExecutorFactory;
 use crate::config;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
-use crate::join::{self, JoinToken};
+use crate::host::host_name;
+use crate::join;
+use crate::join_token::JoinToken;
 use crate::session::local_socket;
 
 /// In-memory mount for task secrets, under the agent's data directory.
@@ -336,14 +338,6 @@ async fn serve_metrics(
         .map_err(|error| startup_error("metrics listener", &error))?;
     tasks.spawn("metrics", OnFailure::StopProcess, endpoint.run(tasks.child_token()));
     Ok(address)
-}
-
-/// The hostname up to the first dot, with characters that are invalid in a node name replaced by `-`.
-pub(crate) fn host_name() -> Result<String, Failure> {
-    let name = fs::read_to_string("/proc/sys/kernel/hostname")?;
-    let first = name.trim().split('.').next().unwrap_or_default();
-    let sanitize = |c: char| if c.is_ascii_alphanumeric() || c == '-' || c == '_' { c } else { '-' };
-    Ok(first.chars().map(sanitize).collect())
 }
 
 /// A cgroup name unique to this process.

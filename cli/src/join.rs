@@ -14,6 +14,7 @@ use berth_types::id::TokenHash;
 
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
+use crate::join_token::JoinToken;
 
 /// File that stores the hash of the join token that an agent last used, next to its certificate.
 const JOINED_WITH: &str = "joined-with";
@@ -22,25 +23,7 @@ pub(crate) const MEMBER: &str = "member";
 /// Staging directory for a server's credentials until they are complete.
 const STAGING: &str = "unfinished";
 
-/// A cluster's server addresses and a token: `10.0.0.1:7070,10.0.0.2:7070/berth_...`.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct JoinToken {
-    pub(crate) servers: Vec<String>,
-    pub(crate) token: String,
-}
-
 impl JoinToken {
-    pub(crate) fn parse(text: &str) -> Option<JoinToken> {
-        let (servers, token) = text.trim().split_once('/')?;
-        let servers: Vec<String> = servers.split(',').map(str::to_owned).collect();
-        let is_valid = servers.iter().all(|server| server.contains(':')) && token.starts_with("berth_");
-        is_valid.then(|| JoinToken { servers, token: token.to_owned() })
-    }
-
-    pub(crate) fn text(&self) -> String {
-        format!("{}/{}", self.servers.join(","), self.token)
-    }
-
     /// Returns true if the token was issued by the cluster that `keys` belong to.
     async fn matches_cluster(&self, keys: &Credentials) -> bool {
         let (_, authority) = bearer::split_token(&self.token);

@@ -11,14 +11,23 @@
 //! streaming command prints one per line, and errors are JSON documents on stderr.
 //!
 //! The CLI reaches servers only through the SDK, so any other client can do everything the CLI does.
+#![cfg_attr(
+    not(feature = "daemons"),
+    allow(dead_code, unused_imports, reason = "shared modules have items that only the daemons use")
+)]
 
 mod args;
 mod commands;
+#[cfg(feature = "daemons")]
 mod config;
+#[cfg(feature = "daemons")]
 mod daemons;
 mod doctor;
 mod failure;
+mod host;
+#[cfg(feature = "daemons")]
 mod join;
+mod join_token;
 mod output;
 mod progress;
 mod session;
@@ -46,6 +55,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
+    #[cfg(feature = "daemons")]
     if berth_shim::is_shim(&args) {
         return berth_shim::main(&args);
     }

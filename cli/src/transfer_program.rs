@@ -1,9 +1,14 @@
-//! Locates the `berth-transfer` binary, and passes this user's local connections to it.
+//! Locates and runs the `berth-transfer` binary, and passes this user's local connections to it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Stdio};
 
+use berth_durable::write_private_file;
 use berth_transfer_spec::Store;
+use berth_types::assignment::format_setting;
+use serde_json::Value;
+use tempfile::TempDir;
 
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -11,15 +16,71 @@ use crate::session::contexts;
 
 /// The path of `berth-transfer`, if it is installed next to this binary.
 pub(crate) fn locate() -> Option<PathBuf> {
-    let path = std::env::current_exe().ok()?.with_file_name("berth-transfer");
+    let program = std::env::current_exe().ok()?;
+    // On macOS, the path may be a symlink. On Linux, it no longer exists after an upgrade has replaced the binary.
+    let path = fs::canonicalize(&program).unwrap_or(program).with_file_name("berth-transfer");
     path.is_file().then_some(path)
 }
 
 pub(crate) fn require() -> Result<PathBuf, Failure> {
+    let help = if cfg!(feature = "daemons") {
+        "run `cargo build --bin berth-transfer` with the same profile as berth"
+    } else {
+        "the client does not include it; run this command on a Linux host with the full installation"
+    };
     locate().ok_or_else(|| {
-        Failure::new(Exit::NotFound, None, "cannot find berth-transfer next to the berth binary")
-            .help("run `cargo build --bin berth-transfer` with the same profile as berth")
+        Failure::new(Exit::NotFound, None, "cannot find berth-transfer next to the berth binary").help(help)
     })
+}
+
+/// Maps the exit status of `berth-transfer` to ours. It has already printed its own error message.
+pub(crate) fn map_exit_status(status: ExitStatus) -> Result<Exit, Failure> {
+    match status.code() {
+        Some(0) => Ok(Exit::Ok),
+        code => Err(Failure::silent(match code {
+            Some(64) => Exit::Usage,
+            Some(66) => Exit::NotFound,
+            Some(69) => Exit::Unavailable,
+            Some(73) => Exit::QuotaOrConflict,
+            Some(75) => Exit::Interrupted,
+            Some(77) => Exit::Auth,
+            _ => Exit::Other,
+        })),
+    }
+}
+
+/// Creates a private temporary directory with the transfer spec and the connections that `locations` refer
+/// to.
+pub(crate) fn create_spec_dir(transfer_spec: &str, locations: &[&str]) -> Result<TempDir, Failure> {
+    let dir = tempfile::Builder::new().prefix("berth-cp-").tempdir()?;
+    write_private_file(&dir.path().join("order"), transfer_spec.as_bytes())?;
+    link_connections(locations, dir.path())?;
+    Ok(dir)
+}
+
+/// Builds the `berth-transfer` command for an interactive transfer of the spec in `dir`.
+pub(crate) fn transfer_command(dir: &TempDir) -> Result<Command, Failure> {
+    let mut command = Command::new(require()?);
+    command.arg(dir.path()).arg("--delete-spec").env_remove("BERTH_OUTPUT");
+    // Remove the run ID and the logical date that `berth cp` inherits when it runs inside a task. They would
+    // make separate transfers look like the same one.
+    command.env_remove("BERTH_RUN_ID").env_remove("BERTH_LOGICAL_DATE");
+    Ok(command)
+}
+
+/// Lists a location, as one JSON object per item. `mode` is `list` for files, or `generations`.
+pub(crate) fn list(location: &str, mode: &str) -> Result<Vec<Value>, Failure> {
+    // A missing program is reported first, because creating a missing connection would not help.
+    require()?;
+    let transfer_spec =
+        format_setting("from", location) + &format_setting("to", "") + &format_setting("only", mode);
+    let dir = create_spec_dir(&transfer_spec, &[location])?;
+    let output = transfer_command(&dir)?.env_remove("BERTH_SOCK").stderr(Stdio::inherit()).output()?;
+    map_exit_status(output.status)?;
+    let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
+    lines
+        .collect::<Result<_, _>>()
+        .map_err(|error| Failure::other(format!("cannot parse the listing from berth-transfer: {error}")))
 }
 
 /// The directory of this user's local connections, one per file.
@@ -30,7 +91,7 @@ pub(crate) fn local_dir() -> Result<PathBuf, Failure> {
 
 /// Symlinks the local connections that `locations` refer to into `dir`. They are linked instead of copied, so
 /// that a killed transfer leaves no credentials behind.
-pub(crate) fn link_connections(locations: &[&str], dir: &Path) -> Result<(), Failure> {
+fn link_connections(locations: &[&str], dir: &Path) -> Result<(), Failure> {
     let mut connections = locations.iter().copied().filter_map(connection_of);
     connections.try_for_each(|(scheme, name)| link_connection(name, Some(scheme), dir))
 }

@@ -3,6 +3,7 @@
 pub(crate) mod exec;
 pub(crate) mod logs;
 pub(crate) mod notify;
+#[cfg(feature = "daemons")]
 pub(crate) mod progress;
 pub(crate) mod queue;
 pub(crate) mod run;
@@ -10,3 +11,6 @@ pub(crate) mod search;
 mod task_name;
 pub(crate) mod top;
 pub(crate) mod why;
+
+#[cfg(not(feature = "daemons"))]
+pub(crate) use super::omitted::progress;

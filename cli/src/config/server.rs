@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::backup::Backup;
 use super::sso::Sso;
 use crate::args::duration::DurationArg;
-use crate::join::{JoinToken, MEMBER};
+use crate::join::MEMBER;
+use crate::join_token::JoinToken;
 use crate::output::units;
 use crate::session::local_socket;
 

@@ -1,4 +1,4 @@
-//! Starts the web UI listener for `berth server`, `berth dev` and `berth ui`.
+//! Starts the web UI listener of `berth server`.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -11,12 +11,6 @@ use crate::failure::Failure;
 use crate::session::local_socket;
 
 const DEFAULT_PORT: u16 = 7080;
-
-/// Binds a loopback listener. Port 0 selects any free port.
-pub(crate) async fn bind_loopback(port: u16) -> Result<Listener, Failure> {
-    let config = berth_web::Config { listen: loopback(port), url: None, certificate: None, insecure: false };
-    Listener::bind(config).await.map_err(|error| startup_error(&error))
-}
 
 /// The web UI of a server that is about to start. It proxies requests over that server's Unix socket.
 #[derive(Debug)]
@@ -36,7 +30,7 @@ impl ServerUi<'_> {
             (None, None) => None,
             _ => return Err(startup_error(&"--ui-certificate and --ui-key must be used together")),
         };
-        let listen = server.ui_listen.unwrap_or(loopback(DEFAULT_PORT));
+        let listen = server.ui_listen.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT)));
         let config =
             berth_web::Config { listen, url: server.ui_url.clone(), certificate, insecure: server.insecure };
         config.validate().map_err(|error| startup_error(&error))?;
@@ -69,10 +63,6 @@ impl ServerUi<'_> {
         let by_sso = self.server.sso.issuer.is_some();
         Ok(listener.serve(LoginMethods { by_link: None, by_token: Some(client), by_sso }, tasks).link(""))
     }
-}
-
-fn loopback(port: u16) -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, port).into()
 }
 
 fn startup_error(reason: &dyn std::fmt::Display) -> Failure {

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_client::api::{
     MemberRole, NodeState, NodeView, NotificationState, NotificationView, PoolView, ServiceView, StatusReply,
 };
-use berth_scheduler::metrics::ABANDONED_WINDOW_MS;
 use berth_types::assignment::Discovery;
 
 use super::Finding;
@@ -18,6 +17,8 @@ use super::survey::{CollectError, Survey};
 use crate::output::{labels, units};
 use crate::view::node::is_revoked;
 
+/// How long a notification is still reported after its delivery was abandoned.
+const ABANDONED_WINDOW_MS: u64 = 24 * 3_600_000;
 /// A member counts as lagging if it is more than this many entries behind.
 const LAG_ENTRIES_MAX: u64 = 10_000;
 const EXPIRES_SOON_MS: u64 = 7 * 24 * 3_600_000;

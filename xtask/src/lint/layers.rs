@@ -121,6 +121,8 @@ const LAYERS: &[Layers] = &[
             "progress",
             "spec_file",
             "transfer_program",
+            "host",
+            "join_token",
             "join",
             "config",
             "daemons",

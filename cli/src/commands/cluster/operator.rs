@@ -6,10 +6,14 @@ mod diagnostics;
 mod join_token;
 mod keys;
 mod promote;
+#[cfg(feature = "daemons")]
 mod restore;
 mod resume;
+#[cfg(feature = "daemons")]
 mod saved_logs;
+#[cfg(feature = "daemons")]
 mod skip_entry;
+#[cfg(feature = "daemons")]
 mod snapshot;
 mod standby;
 mod transfer_leader;
@@ -23,6 +27,8 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 
 use crate::args::duration::DurationArg;
+#[cfg(not(feature = "daemons"))]
+use crate::commands::omitted::{restore, skip_entry, snapshot};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;

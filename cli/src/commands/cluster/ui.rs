@@ -1,23 +1,26 @@
 //! `berth ui`
 
 use std::io::{self, Write as _};
+use std::net::Ipv4Addr;
 use std::process::Stdio;
 
 use berth_daemon::shutdown;
 use berth_daemon::tasks::Tasks;
-use berth_web::LoginMethods;
+use berth_web::{Listener, LoginMethods};
 use clap::Args;
 use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::process::Command;
 
-use crate::commands::daemon::server::wait_for_shutdown;
 use crate::commands::runs::run::find;
-use crate::daemons::web_ui;
+use crate::commands::shutdown::wait_for_shutdown;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::session::Session;
 use crate::session::contexts::default_tenant;
+
+/// The program that opens a file in its default application.
+const OPENER: &str = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
 
 #[derive(Debug, Args)]
 pub(crate) struct Ui {
@@ -42,7 +45,7 @@ impl Ui {
         };
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;
-        let listener = web_ui::bind_loopback(self.port.unwrap_or(0)).await?;
+        let listener = bind_loopback(self.port.unwrap_or(0)).await?;
         let mut ui =
             listener.serve(LoginMethods { by_link: Some(client), ..LoginMethods::default() }, &tasks);
         let print = |link: &str| {
@@ -60,7 +63,7 @@ impl Ui {
         // Keeps the redirect file alive until this function returns.
         let opened = (!self.no_open).then(|| open(&link));
         if let Some(Err(error)) = &opened {
-            session.output.info(&format!("Cannot run xdg-open ({error}). Open the link in a browser."));
+            session.output.info(&format!("Cannot run {OPENER} ({error}). Open the link in a browser."));
         }
         let stop = tasks.token();
         while let Some(is_renewed) = stop.run_until_cancelled(ui.renew_link()).await {
@@ -75,12 +78,19 @@ impl Ui {
     }
 }
 
+/// Binds a loopback listener. Port 0 selects any free port.
+pub(crate) async fn bind_loopback(port: u16) -> Result<Listener, Failure> {
+    let listen = (Ipv4Addr::LOCALHOST, port).into();
+    let config = berth_web::Config { listen, url: None, certificate: None, insecure: false };
+    Listener::bind(config).await.map_err(|error| Failure::other(format!("cannot start the web UI: {error}")))
+}
+
 /// Opens `link` in a browser through a private HTML file that redirects to it. Passing the link as an
 /// argument would expose it to other users in the process list.
 pub(crate) fn open(link: &str) -> io::Result<NamedTempFile> {
     let mut file = tempfile::Builder::new().prefix("berth-ui-").suffix(".html").tempfile()?;
     write!(file, r#"<!doctype html><title>Berth</title><meta http-equiv="refresh" content="0;url={link}">"#)?;
-    let mut browser = Command::new("xdg-open");
+    let mut browser = Command::new(OPENER);
     // Use a separate process group, so that the browser survives Ctrl-C.
     browser
         .arg(file.path())

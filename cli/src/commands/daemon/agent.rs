@@ -7,7 +7,7 @@ use berth_daemon::tasks::Tasks;
 use berth_daemon::{shutdown, telemetry};
 use clap::Args;
 
-use crate::commands::daemon::server::wait_for_shutdown;
+use crate::commands::shutdown::wait_for_shutdown;
 use crate::daemons::{self, TaskLifetime};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;

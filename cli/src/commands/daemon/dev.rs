@@ -16,11 +16,11 @@ use berth_web::{Listener, LoginMethods};
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, future};
 
-use crate::commands::daemon::server::SHUTDOWN_TIMEOUT;
+use crate::commands::cluster::ui::bind_loopback;
 use crate::commands::jobs::job::{Started, Target, deploy, print_result, start};
 use crate::commands::runs::logs::{Printer, follow_service};
+use crate::commands::shutdown::SHUTDOWN_TIMEOUT;
 use crate::config;
-use crate::daemons::web_ui;
 use crate::daemons::{self, StartedAgent, StartedServer, TaskLifetime};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -119,7 +119,7 @@ impl Dev {
     ) -> Result<Exit, Failure> {
         let ui = match self.run {
             Some(_) => None,
-            None => Some(web_ui::bind_loopback(0).await?),
+            None => Some(bind_loopback(0).await?),
         };
         let config = config::Server { ui_url: ui.as_ref().map(Listener::url), ..self.server(dir) };
         let socket = local_socket::address(&config.socket);

@@ -4,7 +4,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
 
 use berth_daemon::config::Flag;
 use berth_daemon::tasks::Tasks;
@@ -12,14 +11,13 @@ use berth_daemon::{shutdown, telemetry};
 use berth_scheduler::recovery::restore::Plan;
 use clap::Args;
 
+use crate::commands::shutdown::{SHUTDOWN_TIMEOUT, wait_for_shutdown};
 use crate::daemons::web_ui::ServerUi;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::session::Session;
 use crate::{config, daemons};
 
-/// Timeout for the graceful shutdown of a daemon.
-pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 const FINISH_PROMOTION: &str = "--finish-promotion";
 
 /// Flags override BERTH_SERVER_* environment variables, which override the configuration file; see `berth
@@ -166,15 +164,4 @@ fn restart(flag: Option<&str>) -> Failure {
     let error = Command::new(args.next().unwrap_or_default()).args(args).args(flag).exec();
     Failure::other(format!("cannot restart the server for its promotion: {error}"))
         .help("run `berth operator recover` on this host, then start the server")
-}
-
-/// Waits for a signal or a failed background task, then shuts down all tasks.
-pub(crate) async fn wait_for_shutdown(tasks: &Tasks) -> Result<Exit, Failure> {
-    tasks.stopping().await;
-    let error = tasks.shutdown(SHUTDOWN_TIMEOUT).await;
-    if let Some(failure) = tasks.failure() {
-        return Err(Failure::other(failure.to_string()));
-    }
-    error.map_err(|error| Failure::other(error.to_string()))?;
-    Ok(Exit::Ok)
 }

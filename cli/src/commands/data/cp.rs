@@ -4,22 +4,19 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
-use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use berth_client::api;
-use berth_durable::write_private_file;
 use berth_shim::progress::{Tracker, Update};
 use berth_types::assignment::format_setting;
 use clap::{ArgGroup, Args};
 use serde_json::Value;
-use tempfile::TempDir;
 
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::progress::live_display::Bar;
 use crate::session::Session;
-use crate::transfer_program;
+use crate::transfer_program::{create_spec_dir, map_exit_status, transfer_command};
 
 use flags::Settings;
 
@@ -113,54 +110,6 @@ fn outputs_to_json(outputs: &str) -> Value {
         (name.to_owned(), count.map_or_else(|| Value::from(value), Value::from))
     };
     Value::Object(outputs.lines().filter_map(|line| line.split_once('=')).map(field).collect())
-}
-
-/// Maps the exit status of `berth-transfer` to ours. It has already printed its own error message.
-fn map_exit_status(status: ExitStatus) -> Result<Exit, Failure> {
-    match status.code() {
-        Some(0) => Ok(Exit::Ok),
-        code => Err(Failure::silent(match code {
-            Some(64) => Exit::Usage,
-            Some(66) => Exit::NotFound,
-            Some(69) => Exit::Unavailable,
-            Some(73) => Exit::QuotaOrConflict,
-            Some(75) => Exit::Interrupted,
-            Some(77) => Exit::Auth,
-            _ => Exit::Other,
-        })),
-    }
-}
-
-/// Creates a private temporary directory with the transfer spec and the connections that `locations` refer
-/// to.
-fn create_spec_dir(transfer_spec: &str, locations: &[&str]) -> Result<TempDir, Failure> {
-    let dir = tempfile::Builder::new().prefix("berth-cp-").tempdir()?;
-    write_private_file(&dir.path().join("order"), transfer_spec.as_bytes())?;
-    transfer_program::link_connections(locations, dir.path())?;
-    Ok(dir)
-}
-
-/// Builds the `berth-transfer` command for an interactive transfer of the spec in `dir`.
-fn transfer_command(dir: &TempDir) -> Result<Command, Failure> {
-    let mut command = Command::new(transfer_program::require()?);
-    command.arg(dir.path()).arg("--delete-spec").env_remove("BERTH_OUTPUT");
-    // Remove the run ID and the logical date that `berth cp` inherits when it runs inside a task. They would
-    // make separate transfers look like the same one.
-    command.env_remove("BERTH_RUN_ID").env_remove("BERTH_LOGICAL_DATE");
-    Ok(command)
-}
-
-/// Lists a location, as one JSON object per item. `mode` is `list` for files, or `generations`.
-pub(crate) fn list(location: &str, mode: &str) -> Result<Vec<Value>, Failure> {
-    let transfer_spec =
-        format_setting("from", location) + &format_setting("to", "") + &format_setting("only", mode);
-    let dir = create_spec_dir(&transfer_spec, &[location])?;
-    let output = transfer_command(&dir)?.env_remove("BERTH_SOCK").stderr(Stdio::inherit()).output()?;
-    map_exit_status(output.status)?;
-    let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
-    lines
-        .collect::<Result<_, _>>()
-        .map_err(|error| Failure::other(format!("cannot parse the listing from berth-transfer: {error}")))
 }
 
 fn progress(tracker: &Tracker) -> api::Progress {

@@ -9,7 +9,7 @@ use clap::Subcommand;
 use futures_util::TryStreamExt;
 use serde_json::{Value, json};
 
-use crate::commands::data::{cp, one_off_job};
+use crate::commands::data::one_off_job;
 use crate::commands::jobs::job::{JobOrFile, Target, registered_spec};
 use crate::commands::runs::run::RunArg;
 use crate::failure::Failure;
@@ -18,6 +18,7 @@ use crate::output::table::Table;
 use crate::output::units;
 use crate::session::Session;
 use crate::spec_file::UploadArgs;
+use crate::transfer_program;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Transfer {
@@ -95,7 +96,7 @@ impl Transfer {
 
 /// Lists a store, using the local user's connections.
 fn list(session: &Session, location: &str) -> Result<Exit, Failure> {
-    let files = cp::list(location, "list")?;
+    let files = transfer_program::list(location, "list")?;
     let number = |file: &Value, name: &str| file[name].as_u64();
     let bytes = files.iter().filter_map(|file| number(file, "size")).sum::<u64>();
     let table = || {
@@ -112,7 +113,7 @@ fn list(session: &Session, location: &str) -> Result<Exit, Failure> {
 
 /// Lists the generations of a backup, using the local user's connections.
 fn generations(session: &Session, location: &str) -> Result<Exit, Failure> {
-    let generations = cp::list(location, "generations")?;
+    let generations = transfer_program::list(location, "generations")?;
     let table = || {
         let mut table = Table::new(["GENERATION", "TIME", "FILES", "SIZE", "STATE"]).right([2, 3]);
         for generation in &generations {

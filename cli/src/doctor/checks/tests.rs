@@ -224,3 +224,8 @@ fn reports_a_service_without_a_ready_leader() {
         assert_eq!(checks(|survey| survey.leader_services.push(service)), check);
     }
 }
+
+#[test]
+fn reports_abandoned_notifications_as_long_as_the_metric_counts_them() {
+    assert_eq!(ABANDONED_WINDOW_MS, berth_scheduler::metrics::ABANDONED_WINDOW_MS);
+}

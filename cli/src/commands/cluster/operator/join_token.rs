@@ -9,7 +9,7 @@ use crate::args::duration::DurationArg;
 use crate::commands::cluster::binding::BindingFlags;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
-use crate::join::JoinToken;
+use crate::join_token::JoinToken;
 use crate::session::Session;
 
 #[derive(Debug, Args)]

@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 
 use berth_client::api::JobSource;
 
-use crate::daemons::host_name;
 use crate::failure::Failure;
+use crate::host::host_name;
 use crate::spec_file::{Spec, cannot_read, work_tree};
 
 /// A local directory and its place in a repository.

@@ -1,7 +1,6 @@
 //! Prints the logs of one attempt.
 
 use berth_client::{Client, LogDecoder, LogItem, LogQuery, LogStream};
-use berth_shim::log::UNKNOWN_GAP;
 use futures_util::StreamExt;
 use serde_json::json;
 
@@ -11,6 +10,8 @@ use crate::output::{Output, info};
 
 /// When output is line-buffered, longer lines are split at this many bytes.
 const LINE_MAX: usize = 64 << 10;
+/// The value of `gap_bytes` for a gap of unknown size, as `logs.proto` defines it.
+const UNKNOWN_GAP: u64 = 1;
 
 /// Writes one attempt's log chunks to stdout: as raw bytes, as text escaped for a terminal, as lines prefixed
 /// with the task name, or as JSON.
