@@ -39,7 +39,7 @@ jobs:
       matrix:
         # A test of xtask checks that this list is complete.
         suite: [
-          default, airflow, cgroup-v2, cluster, connectors, counts, databases, docker, docs, images, mongodb, packages,
+          default, airflow, cgroup-v2, client, cluster, connectors, counts, databases, docker, docs, images, mongodb, packages,
           python, remote, sdk-examples, search, service-examples, services, simulation, stores, upgrade, web
         ]
     steps:
@@ -54,6 +54,9 @@ jobs:
         with:
           name: logs-${{ matrix.suite }}
           path: target/test-logs
+
+  macos:
+    uses: ./.github/workflows/macos.yml
 
   nightly:
     if: github.event_name == 'schedule'

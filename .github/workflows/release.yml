@@ -44,8 +44,11 @@ jobs:
           path: target/packages
           if-no-files-found: error
 
+  macos:
+    uses: ./.github/workflows/macos.yml
+
   draft:
-    needs: build
+    needs: [build, macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -54,7 +57,7 @@ jobs:
       - uses: actions/download-artifact@v4
         with:
           path: built
-      # Both builds contain the SDK's wheel, which is reproducible. The check fails if the two copies differ.
+      # Both Linux builds contain the SDK's wheel, which is reproducible. The check fails if the two copies differ.
       - name: Merge the packages and their checksums
         run: |
           mkdir release

@@ -23,7 +23,7 @@ pub(crate) use self::docker::Lifetime;
 pub(crate) use self::venv::Venv;
 use crate::command::{command, find, quiet};
 use crate::host::{Host, Missing};
-use crate::{connect, dist, guest, test};
+use crate::{client, connect, dist, guest, test};
 
 /// A test prerequisite beyond the Rust toolchain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,6 +79,8 @@ pub(crate) enum Prerequisite {
     /// Cachegrind, and the tools for a release build.
     Cachegrind,
     PackagingTools,
+    /// Rust's standard library for macOS.
+    MacosTarget,
 }
 
 use Prerequisite::*;
@@ -168,6 +170,7 @@ impl Environment {
             Connect => return connect::require(host).and_then(|()| connect::build()),
             Qemu => return guest::require(host),
             PackagingTools => return dist::require(host, true),
+            MacosTarget => return client::require_macos_target(host),
             Uv => ("BERTH_TEST_UV", uv(host)?),
             Postgres => ("BERTH_TEST_POSTGRES", stores::postgres(host)?),
             Patroni => ("BERTH_TEST_PATRONI", patroni(host)?),

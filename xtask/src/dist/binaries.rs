@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::env::consts::ARCH;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 
@@ -26,21 +27,33 @@ const CRATES: [&[&str]; 2] =
 const GLIBC_MINOR: u32 = 28;
 const ZIG: [&str; 2] = ["cargo-zigbuild==0.24.1", "ziglang==0.17.1"];
 
-/// Builds the named binaries, and returns their directory.
-pub(crate) fn build(profile: &str, names: &[&str]) -> Result<PathBuf> {
+/// Installs Zig and `cargo-zigbuild`, and returns their environment.
+pub(crate) fn install_zig() -> Result<Venv> {
     let venv = Venv::named("dist")?;
     venv.install(&ZIG)?;
+    Ok(venv)
+}
+
+/// Builds a Cargo command that uses Zig as the C compiler and the linker.
+pub(crate) fn zigbuild(venv: &Venv, arguments: &[&str]) -> Command {
+    let mut command = venv.command("cargo-zigbuild", arguments);
+    command.env("CARGO_ZIGBUILD_PYTHON_PATH", venv.bin_dir().join("python"));
+    command
+}
+
+/// Builds the named binaries, and returns their directory.
+pub(crate) fn build(profile: &str, names: &[&str]) -> Result<PathBuf> {
+    let venv = install_zig()?;
     let target = format!("{ARCH}-unknown-linux-gnu");
-    let zigbuild = || {
-        let mut build = venv.command("cargo-zigbuild", &["zigbuild", "--locked", "--profile", profile]);
+    let compile = || {
+        let mut build = zigbuild(&venv, &["zigbuild", "--locked", "--profile", profile]);
         build.arg(format!("--target={target}.2.{GLIBC_MINOR}")).envs(connect::target_dir());
-        build.env("CARGO_ZIGBUILD_PYTHON_PATH", venv.bin_dir().join("python"));
         build
     };
     let main = names.iter().filter(|name| **name != CONNECT);
-    run(zigbuild().arg("--workspace").args(main.flat_map(|name| ["--bin", name])))?;
+    run(compile().arg("--workspace").args(main.flat_map(|name| ["--bin", name])))?;
     if names.contains(&CONNECT) {
-        run(zigbuild().args(CONNECT_ARGUMENTS))?;
+        run(compile().args(CONNECT_ARGUMENTS))?;
     }
     Ok(workspace::target().join(target).join(if profile == "dev" { "debug" } else { profile }))
 }

@@ -8,7 +8,7 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 
 use crate::command::{cargo, quiet};
-use crate::workspace;
+use crate::{client, workspace};
 use modules::Layers;
 
 /// Packages and their forbidden dependencies. The shim runs once per task and outlives its agent, so it has
@@ -24,6 +24,21 @@ const FORBIDDEN: [(&str, &[&str]); 9] = [
     ("berth-proxy", &["berth-types", "berth-proto"]),
     ("berth-shim", &["tokio"]),
     ("berth-raft", &["berth-types", "berth-daemon"]),
+];
+
+/// Crates that support only Linux, on which the client build must not depend (ADR 162).
+const LINUX_ONLY: &[&str] = &[
+    "berth-agent",
+    "berth-executors",
+    "berth-proxy",
+    "berth-raft",
+    "berth-scheduler",
+    "berth-shim",
+    "berth-transfer",
+    "cgroups-rs",
+    "netlink-bindings",
+    "netlink-socket2",
+    "seccompiler",
 ];
 
 /// The top-level modules of each crate, from the lowest layer to the highest.
@@ -135,6 +150,7 @@ const LAYERS: &[Layers] = &[
 
 pub(super) fn check() -> Result<()> {
     check_crates()?;
+    check_client()?;
     LAYERS.iter().try_for_each(check_modules)
 }
 
@@ -160,6 +176,18 @@ fn check_crates() -> Result<()> {
         ensure!(found.is_empty(), "{package} must not depend on {}", found.join(", "));
         println!("{package} does not depend on {}", forbidden.join(" or "));
     }
+    Ok(())
+}
+
+fn check_client() -> Result<()> {
+    let tree = quiet(cargo(&["tree", "-e", "normal,build", "--prefix", "none"]).args(client::ARGUMENTS))?;
+    let found = find_packages(&tree, LINUX_ONLY);
+    ensure!(
+        found.is_empty(),
+        "berth-cli must not depend on {} without its `daemons` feature",
+        found.join(", ")
+    );
+    println!("the client build depends on no Linux-only crate");
     Ok(())
 }
 

@@ -14,7 +14,7 @@ use super::{alerts, counts, node, python, simulation};
 use crate::command::{cargo, run};
 use crate::setup::Prerequisite::{self, *};
 use crate::setup::STORES;
-use crate::{connect, dist, guest};
+use crate::{client, connect, dist, guest};
 
 pub(super) const DEFAULT: &str = "default";
 
@@ -370,6 +370,14 @@ pub(super) const SUITES: &[Suite] = &[
         name: "images",
         about: "builds the example images and runs the jobs that use them",
         steps: &[tests("images", 6, &[Docker, Mmdebstrap], "cluster", &["docker::example_images::"])],
+    },
+    Suite {
+        name: "client",
+        about: "the client build: used with a real cluster on Linux, and type-checked for macOS",
+        steps: &[
+            custom("client: Linux", 8, &[Python], client::test).exclusive(),
+            standalone("client: macOS", 6, &[MacosTarget], client::check_for_macos).exclusive(),
+        ],
     },
     Suite {
         name: "packages",
