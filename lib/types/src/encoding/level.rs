@@ -1,6 +1,6 @@
 //! Feature levels for rolling upgrades. A release that adds a command or field supports one more level than
 //! its predecessor. The log never contains anything above the cluster's level, so releases can run side by
-//! side until an operator raises it (`docs/concepts/upgrades.md`).
+//! side until an operator raises it (`docs/guides/upgrade.md`).
 
 use crate::encoding::stored::{self, Stored};
 
