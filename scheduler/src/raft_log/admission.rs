@@ -42,10 +42,11 @@ pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>,
         let path = format!("after.jobs[{index}]");
         violations.push(violation(path, Code::Cycle, message, "", Severity::Error));
     }
-    if let Some(message) = find_removed_task(state, tenant, spec) {
+    let known = state.job_named(tenant, &spec.name);
+    if let Some(message) = known.and_then(|job| find_removed_task(state, job, spec)) {
         violations.push(violation("tasks".into(), Code::Cycle, message, "", Severity::Error));
     }
-    for (caller, message) in find_broken_callers(state, tenant, spec) {
+    for (caller, message) in known.into_iter().flat_map(|job| find_broken_callers(state, job, spec)) {
         violations.push(violation(
             format!("{CALLED_BY_PATH}{caller}"),
             Code::Cycle,
@@ -60,7 +61,6 @@ pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>,
     violations.extend(references::warnings(state, tenant, spec));
     violations.extend(services::warnings(state, tenant, spec));
     violations.extend(templates::violations(state, tenant, spec));
-    let known = state.job_named(tenant, &spec.name);
     let changes = known.is_none_or(|job| !state.job(job).enabled || state.spec_of(job) != *spec);
     (violations, changes)
 }

@@ -112,6 +112,7 @@ pub(super) fn register(cx: &mut Change<'_>, submit: Submit) -> Result<Reply, Rej
 
 pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Result<Reply, Rejection> {
     let tenant = cx.state.resolve_tenant(&submit.tenant)?;
+    let existing = cx.state.job_named(tenant, &submit.job);
     if let Some(spec) = &submit.spec {
         if spec.tenant != submit.tenant || spec.name != submit.job {
             return Err(Rejection::Invalid(
@@ -120,7 +121,7 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
         }
         check_fits_limit(cx, tenant, spec)?;
         check_room_for_spec(cx, tenant, spec)?;
-        check_after(cx, tenant, spec)?;
+        check_after(cx, tenant, existing, spec)?;
         hooks::check_service_spec(cx.state, tenant, spec)?;
         cluster::check_upload(cx.state, spec.template_tenant().unwrap_or(tenant), spec)?;
         cx.state.check_calendar(tenant, spec)?;
@@ -134,7 +135,6 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
             )));
         }
     }
-    let existing = cx.state.job_named(tenant, &submit.job);
     if existing.is_none() && submit.spec.is_none() {
         return Err(Rejection::UnknownJob { tenant: submit.tenant, job: submit.job });
     }

@@ -17,11 +17,16 @@ const DEPENDENCIES_SEARCHED_MAX: usize = 100_000;
 const LISTED_JOBS_MAX: usize = 10;
 
 /// Rejects a spec with unknown upstream jobs, with a dependency cycle, or without a task that others depend on.
-pub(super) fn check_after(cx: &Change<'_>, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
+pub(super) fn check_after(
+    cx: &Change<'_>,
+    tenant: TenantHandle,
+    existing: Option<JobHandle>,
+    spec: &JobSpec,
+) -> Result<(), Rejection> {
     let error = find_after_error(cx.state, tenant, spec).map(|(_, error)| error);
     error
-        .or_else(|| find_removed_task(cx.state, tenant, spec))
-        .or_else(|| find_broken_callers(cx.state, tenant, spec).next().map(|(_, error)| error))
+        .or_else(|| find_removed_task(cx.state, existing?, spec))
+        .or_else(|| find_broken_callers(cx.state, existing?, spec).next().map(|(_, error)| error))
         .map_or(Ok(()), |error| Err(Rejection::Invalid(error)))
 }
 
@@ -69,30 +74,27 @@ pub(in crate::runs) fn check_not_called(state: &State, job: JobHandle) -> Result
 /// Returns the jobs that can run a job as a child now, but could not run its new version, each with an error message.
 pub fn find_broken_callers<'a>(
     state: &'a State,
-    tenant: TenantHandle,
+    job: JobHandle,
     spec: &'a JobSpec,
 ) -> impl Iterator<Item = (&'a str, String)> {
-    state.job_named(tenant, &spec.name).into_iter().flat_map(move |job| {
-        let old = state.spec(state.job(job).spec);
-        // Unless the interface has changed, there is no need to read the callers.
-        let may_break = old.params != spec.params
-            || !old.tasks.iter().map(|task| &task.name).eq(spec.tasks.iter().map(|task| &task.name));
-        callers_of(state, job).take_while(move |_| may_break).filter_map(move |caller| {
-            let calls = state.spec(caller.spec).tasks.iter().filter_map(|task| task.child_job());
-            let mut working = calls.filter(|call| call.name == spec.name && call.mismatch(old).is_none());
-            let cause = working.find_map(|call| call.mismatch(spec))?;
-            let name = caller.name.as_str();
-            Some((
-                name,
-                format!("job `{name}` could no longer run this job, because {cause}; change `{name}` first"),
-            ))
-        })
+    let old = state.spec(state.job(job).spec);
+    // Unless the interface has changed, there is no need to read the callers.
+    let may_break = old.params != spec.params
+        || !old.tasks.iter().map(|task| &task.name).eq(spec.tasks.iter().map(|task| &task.name));
+    callers_of(state, job).take_while(move |_| may_break).filter_map(move |caller| {
+        let calls = state.spec(caller.spec).tasks.iter().filter_map(|task| task.child_job());
+        let mut working = calls.filter(|call| call.name == spec.name && call.mismatch(old).is_none());
+        let cause = working.find_map(|call| call.mismatch(spec))?;
+        let name = caller.name.as_str();
+        Some((
+            name,
+            format!("job `{name}` could no longer run this job, because {cause}; change `{name}` first"),
+        ))
     })
 }
 
 /// Returns an error message if a new version of a job lacks a task that a downstream job depends on.
-pub fn find_removed_task(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Option<String> {
-    let job = state.job_named(tenant, &spec.name)?;
+pub fn find_removed_task(state: &State, job: JobHandle, spec: &JobSpec) -> Option<String> {
     state.downstream_of(job).find_map(|downstream| {
         let task = missing_task(spec, required_tasks(state, job, downstream))?;
         let name = &state.job(downstream).name;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Emit, Submit};
 use berth_types::id::{JobHandle, RunHandle, RunId, TenantHandle};
-use berth_types::job_spec::{EVENTS_PARAM, JobSpec};
+use berth_types::job_spec::{EVENTS_PARAM, JobSpec, POLLER_SUFFIXES};
 use berth_types::model::{
     EventQueue, Outputs, RunCause, TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX, Timer,
     TriggerEvent, WorkItem,
@@ -185,6 +185,9 @@ pub(crate) fn start_event_run(cx: &mut Change<'_>, job: JobHandle) {
 }
 
 pub(crate) fn check_not_poller(cx: &Change<'_>, spec: &JobSpec) -> Result<(), Rejection> {
+    if !POLLER_SUFFIXES.iter().any(|suffix| spec.name.ends_with(suffix)) {
+        return Ok(());
+    }
     let job = cx.state.tenant_named(&spec.tenant).and_then(|tenant| cx.state.job_named(tenant, &spec.name));
     match job.and_then(|job| owner_of_poller(cx.state, job)) {
         Some(owner) => Err(Rejection::Invalid(format!(
