@@ -21,7 +21,7 @@ use std::io;
 
 use berth_proto::agent as wire;
 use berth_proto::convert::{assignment, report};
-use berth_shim::record::{self, Record};
+use berth_shim::record::{self, LAUNCH_SPEC_FILE, LaunchSpec, Record};
 use berth_types::command::AttemptUpdate;
 use berth_types::id::{AttemptHandle, JournalId};
 use berth_types::time::Timestamp;
@@ -457,7 +457,10 @@ fn read_attempt(disk: &impl Disk, header: &Header, name: &str) -> Result<Option<
         // the fsync, the next agent process can still read the spec from the page cache and record a result.
         let dir = format!("{ATTEMPTS}/{name}");
         let files = disk.list(&dir).map_err(|source| read_error(&dir, source))?;
-        let was_synced = header.watermark.is_none() || files.iter().any(|file| file == SPEC);
+        let was_synced = header.watermark.is_none()
+            || files.iter().any(|file| file == SPEC)
+            || read::<LaunchSpec>(disk, &path(name, LAUNCH_SPEC_FILE))?
+                .is_some_and(|spec| !spec.share_sandbox);
         return match files.iter().find(|file| !is_journal_file(file)) {
             Some(file) if was_synced && forgotten.is_none() => {
                 let reason = format!("the file is incomplete, but the attempt already wrote `{file}`");

@@ -112,12 +112,20 @@ impl CgroupSet {
     /// # Errors
     /// Returns an error if the cgroup cannot be read or written.
     pub fn kill(&self, timeout: Duration) -> io::Result<bool> {
+        self.kill_with(timeout, || if self.kill_atomically()? { Ok(()) } else { self.kill_each() })
+    }
+
+    /// Like [`CgroupSet::kill`], but avoids `cgroup.kill`, after which some kernels also kill the next process that is
+    /// cloned into the cgroup.
+    pub(crate) fn kill_for_reuse(&self, timeout: Duration) -> io::Result<bool> {
+        self.kill_with(timeout, || self.kill_each())
+    }
+
+    fn kill_with(&self, timeout: Duration, send_signals: impl Fn() -> io::Result<()>) -> io::Result<bool> {
         let deadline = Instant::now() + timeout;
         let mut pause = Duration::from_micros(200);
         while self.is_populated()? {
-            if !self.kill_atomically()? {
-                self.kill_each()?;
-            }
+            send_signals()?;
             if !self.is_populated()? {
                 break;
             }
@@ -199,7 +207,8 @@ impl CgroupSet {
         }
     }
 
-    pub(crate) fn cpu_us(&self) -> u64 {
+    /// Returns the CPU time of all processes that have run in the cgroup.
+    pub fn cpu_us(&self) -> u64 {
         match &self.unified {
             Some(cgroup) => read_counter(&cgroup.join("cpu.stat"), "usage_usec"),
             None => read_number(&self.file("cpuacct", "", "cpuacct.usage")) / 1000,
@@ -251,8 +260,7 @@ impl CgroupSet {
     /// Kills all processes atomically through `cgroup.kill` (Linux 5.14). Returns false if that is
     /// unavailable.
     fn kill_atomically(&self) -> io::Result<bool> {
-        // Some kernels would also kill the next task that is cloned into a slot.
-        let Some(unified) = self.unified.as_ref().filter(|_| self.slot().is_none()) else { return Ok(false) };
+        let Some(unified) = &self.unified else { return Ok(false) };
         match fs::write(unified.join("cgroup.kill"), "1") {
             Ok(()) => Ok(true),
             Err(error) if is_removed(&error) || error.kind() == io::ErrorKind::PermissionDenied => Ok(false),

@@ -420,6 +420,9 @@ impl<'a> Supervisor<'a> {
         if self.is_preparing && self.spec.namespaces && !self.is_preloader {
             return true;
         }
+        if self.spec.cgroups.slot().is_some() {
+            return self.spec.cgroups.kill_for_reuse(KILL_TIMEOUT).unwrap_or(false);
+        }
         if !self.spec.cgroups.is_empty() {
             return self.spec.cgroups.kill(KILL_TIMEOUT).unwrap_or(false);
         }

@@ -182,6 +182,7 @@ impl Launcher {
             }
             let slot = idle.as_ref().and_then(|(_, shim)| shim.slot.as_deref());
             spec.cgroups = provide_cgroups(cgroups, launch, key.as_ref(), slot)?;
+            spec.earlier_cpu_us = slot.map_or(0, |_| spec.cgroups.cpu_us());
             spec.shim_cgroups = cgroups.shim_groups();
         }
         // If writing the spec or spawning the shim fails, the watcher empties the cgroup before reporting the

@@ -47,7 +47,9 @@ pub(super) fn clean_up(
     fault: FailureSource,
 ) -> AttemptResult {
     let run = read::<RunRecord>(dir, RUN_FILE);
-    let groups = read::<LaunchSpec>(dir, LAUNCH_SPEC_FILE).map(|spec| spec.cgroups);
+    let spec = read::<LaunchSpec>(dir, LAUNCH_SPEC_FILE);
+    let earlier_cpu_us = spec.as_ref().map_or(0, |spec| spec.earlier_cpu_us);
+    let groups = spec.map(|spec| spec.cgroups);
     let groups = groups.or_else(|| run.as_ref().map(|run| run.cgroups.clone())).unwrap_or_default();
     // Ignore a run record from an earlier boot, because its PIDs now belong to unrelated processes.
     let leftover = !kill_remaining(&groups, run.as_ref().filter(|run| run.boot_id == boot_id));
@@ -72,7 +74,7 @@ pub(super) fn clean_up(
         started_ms,
         ran_ms: run.as_ref().map_or(0, |run| clock::boot_ms().saturating_sub(run.started_boot_ms)),
         memory_peak: usage.memory_peak,
-        cpu_ms: usage.cpu_us / 1000,
+        cpu_ms: usage.cpu_us.saturating_sub(earlier_cpu_us) / 1000,
         has_survivors: leftover,
         ..ExitRecord::new(outcome, clock::wall_ms())
     };

@@ -2,7 +2,7 @@
 //!
 //! | state on disk and in the kernel | outcome |
 //! |---|---|
-//! | `share_sandbox`, earlier boot | unknown, because nothing was synced |
+//! | `share_sandbox`, earlier boot | node_lost, because nothing was synced |
 //! | no `order.rec`, this boot | never started; not counted as a failure |
 //! | no `order.rec`, earlier boot | unknown |
 //! | `exit.rec` | finished as recorded, unless it reports leftover processes and the lock is held |
@@ -137,7 +137,7 @@ fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> Option<
     let attempt = launch.attempt;
     let dir = &launch.dir;
     if launch.params.runtime.share_sandbox && launch.boot_id != host.boot_id {
-        return Some(None);
+        return Some(Some(Recovered::Ended { attempt, end: lost::from_earlier_boot(dir) }));
     }
     let end = match shim_state(dir) {
         ShimState::NotLaunched if launch.boot_id == host.boot_id => exit::never_launched(),

@@ -228,7 +228,10 @@ impl Watcher {
         let _ = self.epoll.delete(&reusable.channel);
         let mut idle = None;
         match std::mem::replace(&mut watched.phase, Phase::Polled) {
-            Phase::Supervised { shim, .. } if is_free => idle = Some((shim, reusable)),
+            // A stop may have ended with a kill of the cgroup, which must then not be used again.
+            Phase::Supervised { shim, .. } if is_free => {
+                idle = watched.escalation.is_none().then_some((shim, reusable))
+            }
             Phase::Supervised { shim, status } if self.watch(&shim, Source::Shim(attempt)) => {
                 watched.phase = Phase::Supervised { shim, status };
             }

@@ -71,6 +71,7 @@ fn sample_spec(boot_id: String) -> LaunchSpec {
         bytecode: None,
         preload: None,
         share_sandbox: false,
+        earlier_cpu_us: 0,
         shim_cgroups: vec![],
         stop_with: None,
         stop: Default::default(),

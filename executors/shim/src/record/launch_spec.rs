@@ -79,6 +79,8 @@ pub struct LaunchSpec {
     pub share_sandbox: bool,
     /// The task's cgroups, already created and configured. May be empty.
     pub cgroups: CgroupSet,
+    /// The CPU time that earlier tasks have used in these cgroups.
+    pub earlier_cpu_us: u64,
     /// The cgroups that the shim moves itself into, so that its resource usage is not charged to the agent.
     pub shim_cgroups: Vec<PathBuf>,
     /// If set, the task is stopped when this process exits.
@@ -358,6 +360,7 @@ impl Record for LaunchSpec {
             fields.put("run_dir", dir.display());
         }
         fields.put_optional("share_sandbox", self.share_sandbox.then_some(true));
+        fields.put_optional("earlier_cpu", Some(self.earlier_cpu_us).filter(|time| *time > 0));
         if self.needs_run_dir {
             fields.put("needs_run_dir", true);
         }
@@ -419,6 +422,7 @@ impl Record for LaunchSpec {
             secret_environment,
             run_dir: fields.get("run_dir")?,
             share_sandbox: fields.get("share_sandbox")?.unwrap_or_default(),
+            earlier_cpu_us: fields.get("earlier_cpu")?.unwrap_or_default(),
             needs_run_dir: fields.get("needs_run_dir")?.unwrap_or_default(),
             namespaces: fields.require("namespaces")?,
             sandbox: SandboxSpec::from_fields(fields)?,

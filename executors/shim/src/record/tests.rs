@@ -71,6 +71,7 @@ fn sample_spec() -> LaunchSpec {
         run_dir: Some("/runs/a b".into()),
         needs_run_dir: true,
         share_sandbox: true,
+        earlier_cpu_us: 7,
         project: Some("/uploads/a/files".into()),
         venv: Some(BuildSpec {
             entry: "/venvs/a.1".into(),

@@ -10,11 +10,11 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::Pid;
-use rustix::fs::{CWD, Dir, RenameFlags, renameat_with};
+use rustix::fs::{CWD, Dir, IFlags, RenameFlags, flistxattr, ioctl_getflags, renameat_with};
 
 use super::rootfs::{TASK_DIR, TMP_DIR, visible_cgroup};
 use crate::launch::{OUTPUT_FILE, WORK_DIR, open_dir};
@@ -25,24 +25,49 @@ const SPARE_DIR: &str = "spare";
 /// [`OUTPUT_FILE`] in [`SPARE_DIR`].
 const SPARE_OUTPUT_FILE: &str = "spare/output";
 
-/// The inode and mode of a directory, or `None` if it is missing. They show that it was replaced or made inaccessible.
-type Identity = Option<(u64, u32)>;
+/// Everything about a directory that a task can change, and that could affect the next task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct DirState {
+    inode: u64,
+    mode: u32,
+    /// Directories do not shrink, and they count toward a task's disk limit.
+    blocks: u64,
+    /// The size of the names of its extended attributes, which include ACLs.
+    attribute_bytes: Option<usize>,
+    flags: Option<IFlags>,
+    entries: usize,
+}
+
+impl DirState {
+    fn read(path: &str) -> Option<DirState> {
+        let dir =
+            File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path).ok()?;
+        let metadata = dir.metadata().ok()?;
+        Some(DirState {
+            inode: metadata.ino(),
+            mode: metadata.mode(),
+            blocks: metadata.blocks(),
+            attribute_bytes: flistxattr(&dir, &mut [0u8; 0]).ok(),
+            flags: ioctl_getflags(&dir).ok(),
+            entries: count_entries(Dir::new(dir).ok()?)?,
+        })
+    }
+}
 
 /// The directories that a task's own mounts show.
 #[derive(Debug)]
 pub(crate) struct MountSources {
-    task: [Identity; 3],
-    run_and_cgroup: [Identity; 2],
+    task: [DirState; 3],
+    /// The inodes of the run's directory and of the visible cgroup.
+    run_and_cgroup: [Option<u64>; 2],
 }
 
 impl MountSources {
     /// Inspects the new directories of the attempt in the current directory, before its task can change them. Returns
     /// `None` if it cannot share them.
     pub(crate) fn inspect(spec: &LaunchSpec) -> Option<MountSources> {
-        can_share(spec).then(|| MountSources {
-            task: identify_task_dirs(),
-            run_and_cgroup: identify_run_and_cgroup(spec),
-        })
+        let task = can_share(spec).then(read_task_dirs)??;
+        Some(MountSources { task, run_and_cgroup: identify_run_and_cgroup(spec) })
     }
 }
 
@@ -71,11 +96,11 @@ impl SharedMounts {
     /// Takes the directories from the finished attempt in the current directory `dir`, if it has left nothing but its
     /// output. This must precede the exit record, after which the agent reads that output.
     pub(crate) fn release(self, dir: &Path) -> Option<SharedMounts> {
-        let entries = |path| count_entries(&open_dir(Path::new(path)).ok()?);
         let has_output = fs::symlink_metadata(OUTPUT_FILE).is_ok();
-        let is_clean = identify_task_dirs() == self.sources.task
-            && entries(TASK_DIR)? == 2 + usize::from(has_output)
-            && [entries(WORK_DIR)?, entries(TMP_DIR)?, count_entries(&self.shared_memory)?] == [0; 3];
+        let [mut task, work, tmp] = self.sources.task.clone();
+        task.entries += usize::from(has_output);
+        let is_clean = read_task_dirs()? == [task, work, tmp]
+            && count_entries(Dir::read_from(&self.shared_memory).ok()?)? == 0;
         (is_clean && set_aside(has_output).is_ok()).then(|| SharedMounts { dir: dir.to_owned(), ..self })
     }
 
@@ -108,19 +133,15 @@ fn set_aside(has_output: bool) -> io::Result<()> {
 }
 
 /// Counts the entries of a directory, but stops at more than a clean one can have.
-fn count_entries(dir: &File) -> Option<usize> {
-    let entries = Dir::read_from(dir).ok()?.take(6).collect::<Result<Vec<_>, _>>().ok()?;
+fn count_entries(dir: Dir) -> Option<usize> {
+    let entries = dir.take(6).collect::<Result<Vec<_>, _>>().ok()?;
     Some(entries.iter().filter(|entry| ![c".", c".."].contains(&entry.file_name())).count())
 }
 
-fn identify_task_dirs() -> [Identity; 3] {
-    [TASK_DIR, WORK_DIR, TMP_DIR].map(|path| identify(Path::new(path)))
+fn read_task_dirs() -> Option<[DirState; 3]> {
+    Some([DirState::read(TASK_DIR)?, DirState::read(WORK_DIR)?, DirState::read(TMP_DIR)?])
 }
 
-fn identify_run_and_cgroup(spec: &LaunchSpec) -> [Identity; 2] {
-    [spec.run_dir.as_deref(), visible_cgroup(spec)].map(|path| identify(path?))
-}
-
-fn identify(path: &Path) -> Identity {
-    fs::symlink_metadata(path).ok().map(|found| (found.ino(), found.mode()))
+fn identify_run_and_cgroup(spec: &LaunchSpec) -> [Option<u64>; 2] {
+    [spec.run_dir.as_deref(), visible_cgroup(spec)].map(|path| Some(fs::metadata(path?).ok()?.ino()))
 }

@@ -207,7 +207,7 @@ impl Shim<'_> {
         preparation: Option<Preparation>,
         resources: Resources,
     ) -> io::Result<bool> {
-        let Resources { control, progress, mut run, exit, earlier_cpu_us } = resources;
+        let Resources { control, progress, mut run, exit } = resources;
         let started_ms = clock::wall_ms();
         let started_boot_ms = clock::boot_ms();
         notify_agent(&format!("started {started_ms}"));
@@ -247,7 +247,7 @@ impl Shim<'_> {
             }
             None => supervisor.run(),
         };
-        let mut record = exit_record(spec, result, started_ms, started_boot_ms, earlier_cpu_us);
+        let mut record = exit_record(spec, result, started_ms, started_boot_ms);
         record.memory_peak += self.preloader.as_ref().map_or(0, Preloader::memory);
         if let Some(warm) = &mut self.warm {
             warm.shared =
@@ -390,8 +390,6 @@ struct Resources {
     control: Server,
     progress: ProgressSocket,
     exit: PreallocatedRecord,
-    /// The CPU time that earlier tasks have used in the same cgroup.
-    earlier_cpu_us: u64,
     /// The run record file. It is created last, because a restarted agent infers from its existence that the
     /// task may have started.
     run: fs::File,
@@ -410,7 +408,6 @@ impl Resources {
             control,
             progress: ProgressSocket::new(socket, here, secrets),
             exit: PreallocatedRecord::new(Path::new(EXIT_FILE).with_extension("tmp"))?,
-            earlier_cpu_us: spec.cgroups.slot().map_or(0, |_| spec.cgroups.cpu_us()),
             run: format::create(Path::new(RUN_FILE))?,
         })
     }
@@ -446,18 +443,12 @@ fn write_exit_record(exit: PreallocatedRecord, record: &ExitRecord, spec: &Launc
     result
 }
 
-fn exit_record(
-    spec: &LaunchSpec,
-    result: TaskResult,
-    started_ms: u64,
-    started_boot_ms: u64,
-    earlier_cpu_us: u64,
-) -> ExitRecord {
+fn exit_record(spec: &LaunchSpec, result: TaskResult, started_ms: u64, started_boot_ms: u64) -> ExitRecord {
     let cgroups = &spec.cgroups;
     let (memory_peak, cpu_ms) = if cgroups.is_empty() {
         usage_of_children()
     } else {
-        (cgroups.memory_peak(), cgroups.cpu_us().saturating_sub(earlier_cpu_us) / 1000)
+        (cgroups.memory_peak(), cgroups.cpu_us().saturating_sub(spec.earlier_cpu_us) / 1000)
     };
     ExitRecord {
         outcome: result.outcome,

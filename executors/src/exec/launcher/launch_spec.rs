@@ -154,6 +154,7 @@ impl Launcher {
             share_sandbox: launch.params.runtime.share_sandbox,
             secrets: None,
             cgroups: CgroupSet::default(),
+            earlier_cpu_us: 0,
             shim_cgroups: Vec::new(),
             stop_with: config.end_with,
             stop: launch.stop_spec(),

@@ -69,11 +69,18 @@ fn changed_directories_are_not_inherited() {
         "touch /dev/shm/file",
         "touch ../file",
         "chmod 500 /tmp",
+        // Not every host supports these two changes.
+        "chattr +S /tmp || touch file",
+        r#"python3 -c 'import os; os.setxattr("..", "user.a", b"")' || touch file"#,
         "mkdir $BERTH_OUTPUT",
         "cd ..; rmdir tmp; mkdir -m 755 tmp",
         "cd ..; rmdir work; ln -s /etc work",
     ] {
-        let (_, [first, second]) = start_in_same_slot(&mut array, change, "touch a /tmp/b; ls /dev/shm");
+        let first = array.task(change);
+        let second = array.task("touch a /tmp/b; ls /dev/shm");
+        array.start(&first);
+        array.agent.wait_ended(&first);
+        array.start(&second);
         assert_eq!(array.agent.wait_ended(&second).reason, EndReason::Succeeded, "{change}");
         assert_eq!(array.output(&second), "", "{change}");
         assert!(first.dir.join("task/tmp").exists(), "{change}");
@@ -110,5 +117,9 @@ fn restart_does_not_confuse_a_task_with_its_predecessor() {
     wait_for("the removal of the slot", || has_no_cgroups(&fixture));
 
     // After a reboot, the exit record could be complete although the output is not.
-    assert_eq!(agent.executor.recover(vec![Launch { boot_id: "earlier".into(), ..first }]), []);
+    let found = agent.executor.recover(vec![Launch { boot_id: "earlier".into(), ..first }]);
+    assert!(
+        matches!(&found[..], [Recovered::Ended { end, .. }] if end.reason == EndReason::NodeLost),
+        "{found:?}"
+    );
 }
