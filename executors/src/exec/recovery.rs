@@ -136,13 +136,13 @@ fn reclaim_resources(host: &Host, known: &[Launch]) {
 fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> Option<Option<Recovered>> {
     let attempt = launch.attempt;
     let dir = &launch.dir;
-    if launch.params.runtime.share_sandbox && launch.boot_id != host.boot_id {
-        return Some(Some(Recovered::Ended { attempt, end: lost::from_earlier_boot(dir) }));
-    }
     let end = match shim_state(dir) {
         ShimState::NotLaunched if launch.boot_id == host.boot_id => exit::never_launched(),
         // The outcome is unknown, because a power loss may have discarded the launch spec.
         ShimState::NotLaunched => return Some(None),
+        _ if launch.params.runtime.share_sandbox && launch.boot_id != host.boot_id => {
+            lost::from_earlier_boot(dir)
+        }
         ShimState::Unknown => return None,
         ShimState::Running { shim, started } => {
             let name = launch.name.clone();

@@ -14,7 +14,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::Pid;
-use rustix::fs::{CWD, Dir, IFlags, RenameFlags, flistxattr, ioctl_getflags, renameat_with};
+use rustix::fs::{CWD, Dir, IFlags, RenameFlags, flistxattr_query, ioctl_getflags, renameat_with};
 
 use super::rootfs::{TASK_DIR, TMP_DIR, visible_cgroup};
 use crate::launch::{OUTPUT_FILE, WORK_DIR, open_dir};
@@ -47,7 +47,7 @@ impl DirState {
             inode: metadata.ino(),
             mode: metadata.mode(),
             blocks: metadata.blocks(),
-            attribute_bytes: flistxattr(&dir, &mut [0u8; 0]).ok(),
+            attribute_bytes: flistxattr_query(&dir).ok(),
             flags: ioctl_getflags(&dir).ok(),
             entries: count_entries(Dir::new(dir).ok()?)?,
         })
