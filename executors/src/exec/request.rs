@@ -72,7 +72,9 @@ pub(super) struct WatcherHandle {
 impl WatcherHandle {
     pub(super) fn send(&self, request: Request) {
         // Sending fails only if the watcher has already exited because the event receiver was dropped.
-        let _ = self.requests.as_ref().map(|requests| requests.send(request));
+        if let Some(requests) = &self.requests {
+            let _ = requests.send(request);
+        }
         let _ = self.wake.write(1);
     }
 
