@@ -215,7 +215,9 @@ impl Shim<'_> {
         let mut supervisor = Supervisor::new(spec, task, control, progress, &self.sigchld);
         if (spec.preload.is_some() || spec.share_sandbox) && self.warm.is_none() && preparation.is_none() {
             let field = if spec.share_sandbox { "share_sandbox" } else { "preload" };
-            let reason = spec.warm_sandbox_obstacle().unwrap_or("this node cannot reuse the task's sandbox");
+            let reason = spec
+                .warm_sandbox_obstacle()
+                .unwrap_or("the sandbox cannot be reused; check for host paths under /tmp or /var/tmp");
             supervisor.log(&format!("warning: `{field}` has no effect, because {reason}"));
         }
         if self.warm.is_none() || preparation.is_some() || !supervisor.exits_within(FAST_PATH_WINDOW) {
