@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
 from collections import deque
@@ -48,8 +49,10 @@ class Results(Mapping[str, Any]):
 
 @pytest.fixture(scope="session")
 def berth_server(pytestconfig: pytest.Config) -> Iterator[str]:
-    """Starts `berth dev` from `$BERTH_PROGRAM` or the PATH, and returns its address."""
-    if not (program := shutil.which(os.environ.get("BERTH_PROGRAM", "berth"))):
+    """Starts `berth dev` from `$BERTH_PROGRAM`, the PATH or the virtual environment. Returns its address."""
+    # The wheel installs the program in the SDK's own environment, which may not be activated.
+    search_path = os.pathsep.join([*os.get_exec_path(), os.path.dirname(sys.executable)])
+    if not (program := shutil.which(os.environ.get("BERTH_PROGRAM", "berth"), path=search_path)):
         pytest.fail("cannot find the `berth` program; add it to PATH, or set BERTH_PROGRAM", pytrace=False)
     # pytest's own directories can be too long for a socket's path.
     with tempfile.TemporaryDirectory(prefix="berth-") as directory:
