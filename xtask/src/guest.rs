@@ -21,7 +21,7 @@ use crate::command::{cargo, command, find, quiet, run as run_command};
 use crate::host::{Host, Missing};
 use crate::workspace;
 
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// The test targets whose behavior depends on the cgroup version, each with its arguments.
 const TESTS: [(&str, &[&str]); 2] = [("cgroup_behavior", &[]), ("exec", EXEC_ARGUMENTS)];
 const EXEC_ARGUMENTS: &[&str] = &[
