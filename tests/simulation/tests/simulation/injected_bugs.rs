@@ -116,7 +116,7 @@ fn unlocking_an_abandoned_attempt_leaves_two_holders() {
     assert_detected(Case {
         bug: Some(Bug::UnlockOnAbandon),
         scenario: Scenario::Services,
-        seed: 6,
+        seed: 1,
         symptom: "not linearizable",
     });
 }
