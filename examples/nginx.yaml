@@ -5,7 +5,7 @@ kind: Job
 name: site
 tasks:
   - name: serve
-    docker:
+    container:
       image: berth-example-nginx
       command: [sh, -c, "exec nginx -p $HOME -c nginx.conf"]
       ports: { http: 8080 }

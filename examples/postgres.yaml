@@ -5,7 +5,7 @@ name: ledger
 tasks:
   - name: book
     volumes: ["ledger:/var/lib/ledger"]
-    docker:
+    container:
       image: berth-example-postgres
       command: [sh, -e, book.sh]
       shared_memory: 64Mi

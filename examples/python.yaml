@@ -10,7 +10,7 @@ tasks:
         acme,120
         umbrella,30
         acme,45
-    docker: { image: "berth-example-python", command: [python3, report.py] }
+    container: { image: "berth-example-python", command: [python3, report.py] }
     resources: { cpu: 200m, memory: 128Mi }
   - name: print
     after: [add]

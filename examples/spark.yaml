@@ -8,6 +8,6 @@ tasks:
       text.txt: |
         a rose is a rose is a rose
         and a berth is a place to moor
-    docker: { image: "berth-example-spark", command: [python3, count.py] }
+    container: { image: "berth-example-spark", command: [python3, count.py] }
     resources: { cpu: "1", memory: 1Gi }
     timeout: 10m

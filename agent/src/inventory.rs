@@ -251,8 +251,8 @@ mod tests {
     #[test]
     fn unavailable_executor_reports_reason() {
         let health = Health::Unavailable { reason: "no engine".into() };
-        let facts = inventory().facts([(ExecutorKind::Docker, health)].into_iter());
-        let offer = &facts.executors[&ExecutorKind::Docker];
+        let facts = inventory().facts([(ExecutorKind::Container, health)].into_iter());
+        let offer = &facts.executors[&ExecutorKind::Container];
         assert_eq!((offer.ready, offer.detail.as_str()), (false, "no engine"));
     }
 

@@ -233,7 +233,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         },
         FsDisk::new(config.data_dir.clone()),
     )?;
-    for kind in [ExecutorKind::Exec, ExecutorKind::Docker, ExecutorKind::Fake] {
+    for kind in [ExecutorKind::Exec, ExecutorKind::Container, ExecutorKind::Fake] {
         let remaining = if offered.contains(&kind) { 0 } else { opened.launches(kind).len() };
         if remaining > 0 {
             tracing::warn!(

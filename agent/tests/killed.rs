@@ -256,7 +256,7 @@ fn assignment(attempt: u64, dir: &Path) -> Assignment {
             share_sandbox: false,
         },
         disconnect_timeout: (attempt == WITH_DISCONNECT_TIMEOUT).then_some(STOP_AFTER_MIN),
-        ..test_launch(Program::Exec { command, image: None })
+        ..test_launch(Program::Exec { command })
     };
     let (attempt, name) = (AttemptHandle(attempt), format!("a{attempt}"));
     Assignment { attempt, name, intent: Intent::Start(Box::new(launch)) }

@@ -243,6 +243,7 @@ fn invalid_node_name(agent: &Agent) -> Option<String> {
 }
 
 fn unknown_executor(agent: &Agent) -> Option<String> {
-    let unknown = agent.executors.iter().find(|name| !["exec", "docker", "fake"].contains(&name.as_str()))?;
-    Some(format!("unknown executor `{unknown}`; expected exec, docker or fake"))
+    let unknown =
+        agent.executors.iter().find(|name| !["exec", "container", "fake"].contains(&name.as_str()))?;
+    Some(format!("unknown executor `{unknown}`; expected exec, container or fake"))
 }

@@ -277,7 +277,9 @@ pub fn stop_signals_and_awaits_every_process(harness: &dyn Harness) {
         echo unreachable"#;
     let mut run = Fixture::new(harness);
     for (signal, number) in [(StopSignal::Term, 15), (StopSignal::Usr1, 10)] {
-        let Some(launch) = run.start_script(SCRIPT, StopOptions { signal, scope: StopScope::All }) else {
+        let Some(launch) =
+            run.start_script(SCRIPT, StopOptions { signal: Some(signal), scope: StopScope::All })
+        else {
             return;
         };
         run.wait_printed(&launch, "child-ready");
@@ -297,7 +299,7 @@ pub fn stop_can_signal_only_main_process(harness: &dyn Harness) {
                while :; do sleep 0.1; done' &
         wait"#;
     let mut run = Fixture::new(harness);
-    let stop = StopOptions { signal: StopSignal::Hup, scope: StopScope::Main };
+    let stop = StopOptions { signal: Some(StopSignal::Hup), scope: StopScope::Main };
     let Some(launch) = run.start_script(SCRIPT, stop) else { return };
     run.executor.stop(launch.attempt, LONG_GRACE);
     let end = run.wait_ended(&launch);

@@ -171,7 +171,7 @@ mod tests {
         assert_eq!(take(2, 1000).unwrap().paths, ["/dev/full"], "a failed allocation is rolled back");
         devices.release(AttemptHandle(1));
         assert_eq!(take(3, 1000).unwrap().paths, ["/dev/zero", "/dev/null"]);
-        devices.retain(Kind::Docker, &[]);
+        devices.retain(Kind::Container, &[]);
         assert!(take(4, 1000).is_err());
         fs::write(home.path().join("devices/gpu.1"), "").unwrap();
         devices.retain(Kind::Exec, &[AttemptHandle(3)]);

@@ -204,7 +204,7 @@ impl DockerExecutor {
 
 impl Executor for DockerExecutor {
     fn kind(&self) -> Kind {
-        Kind::Docker
+        Kind::Container
     }
 
     fn health(&self) -> Health {
@@ -235,8 +235,8 @@ impl Executor for DockerExecutor {
             found.iter().filter(|found| matches!(found, Recovered::Running { .. })).map(Recovered::attempt);
         let live: Vec<AttemptHandle> = live.collect();
         let live_names = live.iter().filter_map(|live| names.get(live)).map(String::as_str);
-        self.secrets.retain(Kind::Docker, &live_names.collect());
-        self.devices.retain(Kind::Docker, &live);
+        self.secrets.retain(Kind::Container, &live_names.collect());
+        self.devices.retain(Kind::Container, &live);
         for one in &found {
             let (Recovered::Running { attempt, .. } | Recovered::Ended { attempt, .. }) = one;
             self.known.extend(names.get(attempt).map(|name| (*attempt, name.clone())));

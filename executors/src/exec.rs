@@ -47,7 +47,6 @@ use watcher::Watcher;
 mod endpoint;
 mod identities;
 mod idle_shims;
-mod images;
 mod inspect;
 mod isolation;
 mod launcher;
@@ -316,7 +315,6 @@ impl Executor for ExecExecutor {
         for launch in &known {
             self.known.insert(launch.attempt, launch.name.clone());
         }
-        images::remove_unused(&self.host, &known);
         let found = recovery::recover(&self.host, &self.watcher, known);
         self.remove_unused_slots();
         let live =
@@ -334,7 +332,7 @@ impl Executor for ExecExecutor {
             return;
         }
         self.known.insert(launch.attempt, launch.name.clone());
-        let has_image = matches!(launch.params.program, Program::Exec { image: Some(_), .. });
+        let has_image = matches!(launch.params.program, Program::Container { .. });
         self.launches[usize::from(has_image)].push(self.watcher.expect(launch));
     }
 

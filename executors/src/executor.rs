@@ -1,6 +1,7 @@
 //! The interface between the agent and its executors.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
@@ -8,9 +9,10 @@ use std::sync::mpsc::SyncSender;
 use berth_shim::record::{DisconnectSpec, StopSpec};
 use berth_types::id::{AttemptHandle, ClusterId, NodeEpoch};
 use berth_types::job_spec::{StopOptions, StopScope, StopSignal};
-use berth_types::model::{Progress, UserIds};
+use berth_types::model::{ContainerRuntime, Progress, UserIds};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::{Millis, Timestamp};
+use futures_util::future::BoxFuture;
 use nix::sys::signal::Signal;
 use nix::unistd::Uid;
 
@@ -88,7 +90,7 @@ impl Launch {
     /// Returns how the attempt is asked to stop.
     pub(crate) fn stop_spec(&self) -> StopSpec {
         let StopOptions { signal, scope } = self.params.runtime.stop;
-        let signal = match signal {
+        let signal = match signal.unwrap_or(StopSignal::Term) {
             StopSignal::Term => Signal::SIGTERM,
             StopSignal::Int => Signal::SIGINT,
             StopSignal::Hup => Signal::SIGHUP,
@@ -197,6 +199,30 @@ pub enum Health {
     Unavailable { reason: String },
 }
 
+/// The image that a container would run on this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ResolvedImage {
+    /// The digest of the image's index, or the ID of a local image, as `sha256:<hex>`.
+    pub digest: String,
+    pub runtime: ContainerRuntime,
+    /// Set if the digest may be out of date, because the registry was unreachable and the node used its cache.
+    pub warning: Option<String>,
+}
+
+/// The reason why an image's name cannot be resolved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ImageFailure {
+    pub message: String,
+    pub source: FailureSource,
+}
+
+/// Resolves the names of images to digests, before their attempts start.
+pub trait ImageResolver: Debug + Send + Sync {
+    /// Chooses the attempt's runtime, and asks the registry for the digest unless the launch already has one. Dropping
+    /// the future cancels the request.
+    fn resolve(&self, launch: Launch) -> BoxFuture<'static, Result<ResolvedImage, ImageFailure>>;
+}
+
 /// Starts and stops attempts of one kind on this host, and recovers them after a restart.
 ///
 /// No method blocks for longer than a local file operation. Slow work runs in the background and reports an
@@ -227,6 +253,11 @@ pub trait Executor: Send {
 
     /// Returns the inspector for this executor's attempts, if it supports inspection.
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {
+        None
+    }
+
+    /// Returns the resolver for this executor's images. Without one, images are not pinned to a digest.
+    fn image_resolver(&self) -> Option<Arc<dyn ImageResolver>> {
         None
     }
 

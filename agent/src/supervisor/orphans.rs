@@ -83,7 +83,7 @@ mod tests {
     fn executors_are_tracked_separately() {
         let mut orphans = Orphans::default();
         orphans.scan(EXEC, vec!["a".into()], BootTime(0));
-        assert_eq!(orphans.scan(ExecutorKind::Docker, vec!["a".into()], BootTime(70_000)).new, ["a"]);
+        assert_eq!(orphans.scan(ExecutorKind::Container, vec!["a".into()], BootTime(70_000)).new, ["a"]);
         assert_eq!(orphans.scan(EXEC, vec!["a".into()], BootTime(70_000)).overdue, ["a"]);
         assert_eq!(orphans.len(), 2);
     }

@@ -323,7 +323,7 @@ fn repeated_assignment_is_idempotent() {
 fn invalid_launch_fails_with_reason() {
     let mut harness = Harness::connected();
     let mut exec = sample_launch();
-    exec.program = crate::protocol::Program::Exec { command: vec!["true".into()], image: None };
+    exec.program = crate::protocol::Program::Exec { command: vec!["true".into()] };
     let mut elsewhere = sample_launch();
     elsewhere.run_dir = Some("/data/runs/../../etc".into());
     let mut here = sample_launch();

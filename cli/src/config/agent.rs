@@ -44,7 +44,7 @@ pub(crate) struct Agent {
     pub(crate) shared_dir: Option<PathBuf>,
     /// Name of the shared directory. Nodes that use the same name are assumed to see the same files.
     pub(crate) shared_name: String,
-    /// Executors to enable: `exec`, `docker`, and `fake` for testing.
+    /// Executors to enable: `exec`, `container`, and `fake` for testing.
     pub(crate) executors: Vec<String>,
     /// Allocatable CPU, such as `4` or `500m`. If `None`, uses the host's cores minus `reserved_cpu`.
     pub(crate) cpu: Option<String>,
@@ -99,7 +99,7 @@ impl Default for Agent {
             data_dir: "/var/lib/berth/agent".into(),
             shared_dir: None,
             shared_name: "shared".to_owned(),
-            executors: vec!["exec".to_owned(), "docker".to_owned()],
+            executors: vec!["exec".to_owned(), "container".to_owned()],
             cpu: None,
             memory: None,
             reserved_cpu: None,

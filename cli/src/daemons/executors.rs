@@ -75,7 +75,7 @@ impl ExecutorFactory {
     /// Creates the configured executors.
     pub(super) fn create_all(&self, config: &config::Agent) -> Vec<Box<dyn Executor>> {
         let kind = |name: &String| match name.as_str() {
-            "docker" => ExecutorKind::Docker,
+            "container" => ExecutorKind::Container,
             "fake" => ExecutorKind::Fake,
             // Validation rules out any other name.
             _ => ExecutorKind::Exec,
@@ -89,7 +89,7 @@ impl ExecutorFactory {
             ExecutorKind::Exec | ExecutorKind::Transfer => {
                 Box::new(ExecExecutor::new(self.exec.clone(), sink))
             }
-            ExecutorKind::Docker => Box::new(DockerExecutor::new(self.docker.clone(), sink)),
+            ExecutorKind::Container => Box::new(DockerExecutor::new(self.docker.clone(), sink)),
             ExecutorKind::Fake => Box::new(FakeExecutor::real_time(World::real_time(), sink)),
         }
     }

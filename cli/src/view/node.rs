@@ -140,7 +140,7 @@ fn usage(node: &NodeView, facts: &NodeFacts, resource: &str) -> String {
     format!("{} of {}", units::amount(resource, used), units::amount(resource, capacity))
 }
 
-/// Lists a node's executors and their status, such as `exec (reduced isolation), docker (down)`.
+/// Lists a node's executors and their status, such as `exec (reduced isolation), container (down)`.
 fn executors(facts: &NodeFacts) -> String {
     let statuses: Vec<String> = facts
         .executors
@@ -182,7 +182,7 @@ mod tests {
                     missing: vec![Isolation::PidNamespace.into()],
                     ..status(ExecutorKind::Exec, true, "cgroup v2, no pid namespace")
                 },
-                status(ExecutorKind::Docker, false, "no engine at /var/run/docker.sock"),
+                status(ExecutorKind::Container, false, "no engine at /var/run/docker.sock"),
             ],
             run_dirs: "/srv/berth/runs".into(),
             shared: None,
@@ -206,7 +206,7 @@ mod tests {
         };
         insta::assert_snapshot!(format!("{}\n{}", list(std::slice::from_ref(&node)), show(&node, now)), @r"
         NODE    STATE            TASKS  CPU       MEMORY        EXECUTORS
-        node-1  ready, draining      3  1.5 of 4  1.5Gi of 8Gi  exec (reduced isolation), docker (down)
+        node-1  ready, draining      3  1.5 of 4  1.5Gi of 8Gi  exec (reduced isolation), container (down)
 
         node        node-1
         state       ready, draining

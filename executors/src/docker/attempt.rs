@@ -82,7 +82,7 @@ impl Attempt {
     /// otherwise.
     pub(super) async fn watch(mut self, started_at: Option<Timestamp>) -> Result<(), SinkClosed> {
         let mut log = OutputLog::resume(&self.launch.dir, self.shared.config.log);
-        log.mask(self.shared.config.secrets.get(Kind::Docker, &self.launch.name));
+        log.mask(self.shared.config.secrets.get(Kind::Container, &self.launch.name));
         let mut usage = Usage::default();
         let socket = self.socket.take();
         let phase = {
@@ -204,7 +204,7 @@ impl Attempt {
             let _ = spawn_blocking(move || registry.detach(&name)).await;
         }
         self.shared.config.devices.release(self.launch.attempt);
-        self.shared.config.secrets.remove(Kind::Docker, &self.launch.name);
+        self.shared.config.secrets.remove(Kind::Container, &self.launch.name);
         if let Some(disconnect_timeouts) = &self.shared.config.disconnect_timeouts {
             disconnect_timeouts.unregister(&self.container);
         }

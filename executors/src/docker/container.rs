@@ -81,7 +81,9 @@ pub(super) fn validate(launch: &Launch, command: &[String]) -> Result<(), String
     if let Some(problem) = dirs.find_map(|path| VolumeMount::path_error(path)) {
         return invalid("a `work_dir`, `tmpfs` or volume path", problem);
     }
-    if let Some(problem) = params.files.iter().find_map(|file| TaskFile::path_error(&file.path)) {
+    if let Some(problem) =
+        params.files.iter().find_map(|file| TaskFile::path_error(&file.path, crate::executor::Kind::Exec))
+    {
         return invalid("the path of a file", problem);
     }
     if options.ports.iter().any(|port| !NameKind::Object.is_valid(&port.name)) {
@@ -96,8 +98,10 @@ pub(super) fn validate(launch: &Launch, command: &[String]) -> Result<(), String
     {
         return invalid("an environment variable", "has an invalid name");
     }
-    let mut words =
-        command.iter().chain(&options.entrypoint).chain(params.env.iter().map(|(_, value)| value));
+    let mut words = command
+        .iter()
+        .chain(options.entrypoint.iter().flatten())
+        .chain(params.env.iter().map(|(_, value)| value));
     if words.any(|word| word.contains('\0')) {
         return invalid("its command or environment", "contains a NUL byte");
     }
@@ -154,7 +158,7 @@ pub(super) fn body(
     }
     let mut labels = attempt_labels(config, launch);
     labels.push(format!("berth.node={}", config.node));
-    if let Program::Docker { image, .. } = &launch.params.program {
+    if let Program::Container { image, .. } = &launch.params.program {
         labels.push(format!("berth.image={image}"));
     }
     let labels = labels.iter().filter_map(|label| label.split_once('='));
@@ -208,7 +212,6 @@ fn host_config(config: &Config, launch: &Launch, user: User, mounts: Vec<Mount>)
             .limits
             .cpu_max
             .map(|max| saturating_i64(max).saturating_mul(CPU_PERIOD_US / 1000)),
-        readonly_rootfs: Some(!launch.params.container.writable),
         tmpfs: Some(tmpfs.collect()),
         shm_size: launch.params.container.shared_memory.map(saturating_i64),
         init: Some(false),
@@ -256,7 +259,7 @@ mod tests {
     #[test]
     fn rejects_text_that_the_engine_would_interpret() {
         let is_valid = |change: fn(&mut assignment::Launch)| {
-            let mut params = test_launch(Program::Docker { image: "a".to_owned(), command: Vec::new() });
+            let mut params = test_launch(Program::Container { image: "a".to_owned(), command: Vec::new() });
             change(&mut params);
             let (name, boot_id, dir, contact) = Default::default();
             validate(&Launch { attempt: AttemptHandle(1), name, boot_id, dir, contact, params }, &[]).is_ok()
@@ -264,7 +267,7 @@ mod tests {
         assert!(is_valid(|params| params.container.tmpfs.push("/run".to_owned())));
         assert!(!is_valid(|params| params.container.tmpfs.push("/a/../proc".to_owned())));
         assert!(!is_valid(|params| params.container.work_dir = Some("/proc/self/fd/7".to_owned())));
-        assert!(!is_valid(|params| params.container.entrypoint.push("a\0".to_owned())));
+        assert!(!is_valid(|params| params.container.entrypoint = Some(vec!["a\0".to_owned()])));
         assert!(!is_valid(|params| params.env.push(("A=B".to_owned(), String::new()))));
     }
 }

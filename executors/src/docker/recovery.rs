@@ -217,7 +217,7 @@ mod tests {
             boot_id: String::new(),
             dir: dir.to_owned(),
             contact: Default::default(),
-            params: test_launch(Program::Docker { image: "any:1".to_owned(), command: Vec::new() }),
+            params: test_launch(Program::Container { image: "any:1".to_owned(), command: Vec::new() }),
         }
     }
 

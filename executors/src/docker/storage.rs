@@ -13,7 +13,7 @@ pub const ENGINE_DIRS_FILE: &str = "engine-dirs";
 
 /// Records the container's writable layer and the volumes that its image declares.
 pub(super) fn record(launch: &Launch, container: &ContainerInspectResponse) {
-    let driver = container.graph_driver.as_ref().filter(|_| launch.params.container.writable);
+    let driver = container.graph_driver.as_ref();
     let layer = driver.and_then(|driver| driver.data.get("UpperDir"));
     // Berth's own mounts are bind mounts, which have no name.
     let mounts = container.mounts.iter().flatten();

@@ -19,7 +19,7 @@ use nix::poll::{PollFd, PollFlags, poll};
 
 use super::idle_shims::{ReusableShim, ReuseKey};
 use super::request::{LaunchQueue, QueuedLaunch, Request, Spawned, WatcherHandle};
-use super::{Host, endpoint, images, python};
+use super::{Host, endpoint, python};
 use crate::cgroups::{self, CgroupLimits, Cgroups};
 use crate::devices;
 use crate::executor::{self, Kind, Launch, exit};
@@ -109,18 +109,11 @@ impl Launcher {
     pub(super) fn run(self, queue: &LaunchQueue) {
         while let Some(QueuedLaunch { launch, stopped }) = queue.next() {
             let attempt = launch.attempt;
-            // The task can also be stopped while its image is being unpacked.
-            let is_stopped = || stopped.load(Ordering::Acquire);
-            let image = if is_stopped() {
-                Ok(None)
-            } else {
-                images::open(&self.host, &launch).map_err(Error::Refused)
-            };
-            let command = if is_stopped() {
+            let command = if stopped.load(Ordering::Acquire) {
                 let reason = EndReason::Cancelled("stopped before it started".into());
                 Request::NotStarted { attempt, reason, fault: FailureSource::Task, leaves_group: false }
             } else {
-                self.outcome(&launch, image.and_then(|image| self.launch(&launch, image)))
+                self.outcome(&launch, self.launch(&launch, None))
             };
             self.watcher.send(command);
         }

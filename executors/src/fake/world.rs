@@ -168,7 +168,7 @@ impl World {
                 inner.events.push_back(Event::Started { attempt, at: now, ports: Vec::new() });
                 None
             }
-            Program::Exec { .. } | Program::Python { .. } | Program::Docker { .. } | Program::Transfer => {
+            Program::Exec { .. } | Program::Python { .. } | Program::Container { .. } | Program::Transfer => {
                 Some("the fake executor only runs simulated work")
             }
         };

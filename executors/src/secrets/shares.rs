@@ -49,7 +49,7 @@ impl Charge {
         let has_connections = values.iter().any(|(name, _)| name.starts_with(CONNECTION_PREFIX));
         let tokens = if has_connections { TOKEN_BYTES } else { 0 };
         // A container reads its variables from a file.
-        let environment = matches!(launch.program, Program::Docker { .. }).then(|| {
+        let environment = matches!(launch.program, Program::Container { .. }).then(|| {
             let entry = |(name, parts): &(String, Vec<Part>)| {
                 name.len() as u64 + 2 + parts.iter().map(length).sum::<u64>()
             };
@@ -110,7 +110,7 @@ mod tests {
 
     /// Returns the charge for a file that repeats a secret of 64 KiB.
     fn charge(tenant: &str, copies: usize) -> Charge {
-        let mut launch = test_launch(Program::Exec { command: Vec::new(), image: None });
+        let mut launch = test_launch(Program::Exec { command: Vec::new() });
         let source = FileSource::SecretText(vec![Part::Secret("pw".into()); copies]);
         launch.files = vec![LaunchFile { path: "pw".into(), executable: false, source }];
         launch.labels.tenant = tenant.to_owned();

@@ -85,7 +85,7 @@ impl Fixture {
                     cpu_max: None,
                     disk_max: None,
                 },
-                ..test_launch(Program::Exec { command: workloads::command(workload), image: None })
+                ..test_launch(Program::Exec { command: workloads::command(workload) })
             },
         };
         self.executor.start(launch.clone());

@@ -75,7 +75,7 @@ impl Image<'_> {
     fn script(&self, text: &str) -> Launch {
         let mut launch = script(self.fixture, A, "");
         let command = ["/bin/sh", "-c", text].map(str::to_owned).into();
-        launch.params.program = Program::Docker { image: self.name.clone(), command };
+        launch.params.program = Program::Container { image: self.name.clone(), command };
         launch
     }
 }
@@ -364,7 +364,6 @@ fn writable_layer_and_image_volumes_are_recorded_for_the_disk_quota() {
     let Some(fixture) = privileged_fixture() else { return };
     let image = Image::new(&fixture, "mkdir -m 777 data open", "VOLUME /data");
     let mut launch = image.script("echo > /data/in-volume; echo > /open/in-layer");
-    launch.params.container.writable = true;
     run(&fixture, &mut fixture.start(), &launch);
     let dirs = engine_dirs(&launch.dir);
     assert_eq!(dirs.len(), 2, "{dirs:?}");

@@ -246,7 +246,7 @@ fn missing_image_is_named_in_start_failure() {
     let fixture = fixture!();
     let mut agent = fixture.start();
     let mut launch = fixture.script("true");
-    launch.params.program = Program::Docker { image: "berth-no-such:1".to_owned(), command: Vec::new() };
+    launch.params.program = Program::Container { image: "berth-no-such:1".to_owned(), command: Vec::new() };
     agent.executor.start(launch.clone());
     match agent.wait_ended(&launch).reason {
         EndReason::StartFailed(cause) => {
@@ -500,7 +500,7 @@ fn container_is_confined_to_its_writable_paths() {
     assert_eq!((host.memory, host.memory_swap), (Some(64 << 20), Some(64 << 20)));
     assert_eq!((host.pids_limit, host.cpu_shares), (Some(64), Some(102)));
     assert_eq!((host.auto_remove, host.privileged), (Some(false), Some(false)));
-    let Program::Docker { image, .. } = &launch.params.program else { panic!("expected a Docker task") };
+    let Program::Container { image, .. } = &launch.params.program else { panic!("expected a Docker task") };
     assert_eq!((host.readonly_rootfs, host.init), (Some(true), Some(false)));
     assert_eq!(host.network_mode.as_deref(), Some("berth"));
     assert_eq!(host.security_opt.unwrap(), ["no-new-privileges:true"]);
@@ -547,7 +547,7 @@ fn container_uses_inspected_image_id() {
     let mut agent = fixture.start();
     let launch = fixture.script("true");
     agent.run_to_completion(&launch);
-    let Program::Docker { image, .. } = &launch.params.program else { panic!("expected a Docker task") };
+    let Program::Container { image, .. } = &launch.params.program else { panic!("expected a Docker task") };
     let id = fixture.engine(async |docker| docker.inspect_image(image).await).unwrap().id.unwrap();
     let name = fixture.container(&launch);
     let options = None::<InspectContainerOptions>;

@@ -124,7 +124,7 @@ impl DockerFixture {
                     cpu_max: None,
                     disk_max: None,
                 },
-                ..test_launch(Program::Docker {
+                ..test_launch(Program::Container {
                     image: self.image.clone(),
                     command: command.iter().map(ToString::to_string).collect(),
                 })
@@ -194,11 +194,11 @@ impl Harness for DockerFixture {
             Work::Script(script) => script.to_owned(),
             Work::Missing => {
                 let command = vec!["no-such-program".to_owned()];
-                return Some(Program::Docker { image: self.image.clone(), command });
+                return Some(Program::Container { image: self.image.clone(), command });
             }
         };
         let command = vec!["/bin/sh".to_owned(), "-c".to_owned(), script];
-        Some(Program::Docker { image: self.image.clone(), command })
+        Some(Program::Container { image: self.image.clone(), command })
     }
 
     fn new_attempt(&self) -> (AttemptHandle, PathBuf) {

@@ -76,7 +76,7 @@ fn push(fixture: &DockerFixture, address: &str) -> String {
 fn launch(fixture: &DockerFixture, tenant: &str, image: &str) -> Launch {
     let mut launch = fixture.script("true");
     launch.params.labels.tenant = tenant.to_owned();
-    launch.params.program = Program::Docker { image: image.to_owned(), command: vec!["true".to_owned()] };
+    launch.params.program = Program::Container { image: image.to_owned(), command: vec!["true".to_owned()] };
     launch
 }
 

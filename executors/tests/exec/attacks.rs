@@ -69,7 +69,6 @@ fn run(fixture: &ExecFixture, agent: &mut Agent, user: u32, text: &str) -> Strin
 fn array_tasks_are_isolated_like_other_tasks() {
     crate::fixture::IN_ARRAY.set(true);
     check_isolation();
-    image_replaces_host_files_and_cannot_escape();
 }
 
 #[test]
@@ -672,62 +671,4 @@ fn task_gets_only_privileges_that_policy_allows() {
     let errors = String::from_utf8(fixture.read_log(&allowed, Stream::Stderr)).unwrap();
     assert_eq!(end.reason, EndReason::Succeeded, "{seen}{errors}");
     assert_eq!(seen, "0\nCapEff:\t0000000000002001\nSeccomp:\t0\n12345\n/dev/kmsg\n", "{errors}");
-}
-
-/// A script that creates two images: `plain`, a root file system with a shell, and `layers`, an OCI layout
-/// whose upper layer is malicious.
-const IMAGES: &str = r#"set -e
-mkdir -p plain/etc plain/old upper/old upper/out upper/etc layers/blobs/sha256 outside
-cp -L --parents /bin/sh $(ldd /bin/sh | grep -o '/[^ ]*') plain
-mkdir plain/tools; ln -s /bin/sh plain/tools/shell
-touch plain/gone plain/old/a outside/file upper/.wh.gone upper/.wh... upper/old/.wh..wh..opq upper/old/b upper/out/.wh.file upper/out/new
-for name in out var berth; do ln -s "$PWD/outside" plain/$name; done
-echo 'app:x:7:7::/:/bin/sh' > plain/etc/passwd; ln -s /etc/shadow upper/etc/passwd
-cd layers; touch oci-layout
-blob() { cat > new; sum=$(sha256sum new | cut -c-64); mv new blobs/sha256/$sum; echo "{\"digest\": \"sha256:$sum\"}"; }
-layers="$(tar -C ../plain -cz . | blob), $(tar -C ../upper -c . | blob)"
-config=$(echo '{"config": {"Env": ["PATH=/tools", "WORD=of the image"]}}' | blob)
-manifest=$(echo "{\"config\": $config, \"layers\": [$layers]}" | blob)
-echo "{\"manifests\": [$manifest, {\"platform\": {\"architecture\": \"unknown\"}}]}" > index.json
-cp -r . ../damaged; echo | tee -a ../damaged/blobs/sha256/*
-"#;
-
-#[test]
-fn image_replaces_host_files_and_cannot_escape() {
-    let Some((mut fixture, agent)) = privileged_fixture() else { return };
-    drop(agent);
-    let images = tempfile::tempdir().unwrap();
-    assert!(Command::new("sh").args(["-c", IMAGES]).current_dir(&images).status().unwrap().success());
-    fixture.policy.image_dir = Some(images.path().to_owned());
-    let mut agent = fixture.start();
-    let launch = |image: &str, shell: &str| {
-        let text = "echo $WORD /gon? /old/* /usr/bin/en?; read user < /etc/passwd; echo $user; \
-                    echo > file && echo > /tmp/file && test -f /etc/resolv.conf && ! echo > /old/file";
-        let mut launch = script(&fixture, A, "");
-        let command = [shell, "-c", text].map(str::to_owned).into();
-        launch.params.program = Program::Exec { command, image: Some(image.to_owned()) };
-        launch.params.env.clear();
-        launch
-    };
-    for (launch, seen) in [
-        (launch("plain", "sh"), "/gone /old/a /usr/bin/en?\napp:x:7:7::/:/bin/sh\n"),
-        (launch("layers", "shell"), "of the image /gon? /old/b /usr/bin/en?\n\n"),
-    ] {
-        assert_eq!(agent.run_to_completion(&launch).reason, EndReason::Succeeded);
-        assert_eq!(String::from_utf8(fixture.read_log(&launch, Stream::Stdout)).unwrap(), seen);
-    }
-    let names =
-        |dir: PathBuf| Vec::from_iter(fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name()));
-    assert_eq!(names(images.path().join("outside")), ["file"]);
-    for (name, expected) in
-        [("absent", "not found in"), ("..", "not found in"), ("damaged", "checksum mismatch")]
-    {
-        let rejected = launch(name, "sh");
-        agent.executor.start(rejected.clone());
-        assert!(agent.wait_ended(&rejected).reason.text().contains(expected));
-    }
-    assert_eq!(names(fixture.path().join("unpacked")).len(), 1);
-    drop(agent);
-    fixture.start().executor.recover(Vec::new());
-    assert!(names(fixture.path().join("unpacked")).is_empty());
 }

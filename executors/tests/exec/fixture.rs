@@ -57,7 +57,7 @@ fn program(command: &[&str]) -> Program {
                     os.remove(__file__)\nos.execvp(sys.argv[1], sys.argv[1:])";
         return python(code, &["signal"], command);
     }
-    Program::Exec { command: command.iter().map(ToString::to_string).collect(), image: None }
+    Program::Exec { command: command.iter().map(ToString::to_string).collect() }
 }
 
 #[derive(Debug)]
@@ -225,7 +225,7 @@ impl Harness for ExecFixture {
             Work::Print(text) => format!("echo '{text}'"),
             Work::Script(script) => script.to_owned(),
             Work::Missing => {
-                return Some(Program::Exec { command: vec!["no-such-program".to_owned()], image: None });
+                return Some(Program::Exec { command: vec!["no-such-program".to_owned()] });
             }
         };
         Some(program(&["/bin/sh", "-c", &script]))

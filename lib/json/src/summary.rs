@@ -101,7 +101,7 @@ fn kind_of(program: &task_spec::Program) -> &'static str {
     use task_spec::Program;
     match program {
         Program::Exec(_) => "exec",
-        Program::Docker(_) => "docker",
+        Program::Container(_) => "container",
         Program::Fake(_) => "fake",
         Program::Transfer(_) => "transfer",
         Program::Wait(_) => "wait",

@@ -18,7 +18,8 @@ use berth_types::resources::{CPU, MEMORY, NamedResources};
 
 use crate::check::Graph;
 use crate::fields::{
-    DockerFields, FakeFields, JobFields, ParamFields, ResourceFields, RetryFields, ScheduleFields, TaskFields,
+    ContainerFields, FakeFields, JobFields, ParamFields, ResourceFields, RetryFields, ScheduleFields,
+    TaskFields,
 };
 use crate::reader::Slot;
 use crate::shape::job::TaskList;
@@ -213,10 +214,7 @@ fn task(
             None => Vec::new(),
         },
         volumes: fields.volumes.value().map_or_else(Vec::new, |volumes| volumes.0.clone()),
-        container: match fields.docker.value() {
-            Some(docker) => container(docker)?,
-            None => Container::default(),
-        },
+        container: fields.container.value().map(container).unwrap_or_default(),
         files: fields.files.value().map_or_else(Vec::new, |files| files.0.clone()),
         one_per_node: fields.distinct.value().is_some_and(|scope| scope.0 == "node"),
         cpu_max: fields.resources.value()?.cpu_max.value().map(|cpu| cpu.0),
@@ -266,17 +264,16 @@ fn placing(fields: &TaskFields) -> PlacementOptions {
 
 fn program(fields: &TaskFields) -> Option<ProgramSpec> {
     if let Some(exec) = fields.exec.value() {
-        let image = exec.image.value().map(|name| name.0.clone());
-        return Some(ProgramSpec::Exec { command: command(exec.command.value()?), image });
+        return Some(ProgramSpec::Exec { command: command(exec.command.value()?) });
     }
     if let Some(python) = fields.python.value() {
         return Some(python.build());
     }
-    if let Some(docker) = fields.docker.value() {
-        let image = docker.image.value()?.0.clone();
-        return Some(ProgramSpec::Docker {
+    if let Some(container) = fields.container.value() {
+        let image = container.image.value()?.0.clone();
+        return Some(ProgramSpec::Container {
             image,
-            command: docker.command.value().map(command).unwrap_or_default(),
+            command: container.command.value().map(command).unwrap_or_default(),
         });
     }
     if let Some(transfer) = fields.transfer.value() {
@@ -306,18 +303,16 @@ fn program(fields: &TaskFields) -> Option<ProgramSpec> {
     fake(fields.fake.value()?).map(ProgramSpec::Fake)
 }
 
-fn container(docker: &DockerFields) -> Option<Container> {
-    let entrypoint = docker.entrypoint.value().map_or(&[][..], |texts| &texts.0);
-    let tmpfs = docker.tmpfs.value().map_or(&[][..], |paths| &paths.0);
-    Some(Container {
-        entrypoint: entrypoint.iter().map(|text| text.value.0.clone()).collect(),
-        work_dir: docker.work_dir.value().map(|path| path.0.clone()),
+fn container(fields: &ContainerFields) -> Container {
+    let tmpfs = fields.tmpfs.value().map_or(&[][..], |paths| &paths.0);
+    Container {
+        entrypoint: fields.entrypoint.value().map(|words| words.0.clone()),
+        work_dir: fields.work_dir.value().map(|path| path.0.clone()),
         tmpfs: tmpfs.iter().map(|path| path.value.0.clone()).collect(),
-        shared_memory: docker.shared_memory.value().map(|memory| memory.0),
-        writable: docker.writable.value()?.0,
-        ports: docker.ports.value().map_or_else(Vec::new, |ports| ports.0.clone()),
-        pull_secret: docker.pull_secret.value().map(|name| name.0.clone()),
-    })
+        shared_memory: fields.shared_memory.value().map(|memory| memory.0),
+        ports: fields.ports.value().map_or_else(Vec::new, |ports| ports.0.clone()),
+        pull_secret: fields.pull_secret.value().map(|name| name.0.clone()),
+    }
 }
 
 fn command(command: &Command) -> Vec<Template> {

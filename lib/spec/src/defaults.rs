@@ -17,21 +17,21 @@ use crate::shape::Shape;
 use crate::syntax::tree::{Entry, Node, Value};
 
 /// The maps whose keys a task inherits one by one.
-const MERGED: [&str; 5] = ["env", "resources", "python", "docker", "files"];
+const MERGED: [&str; 5] = ["env", "resources", "python", "container", "files"];
 
 /// Returns the executors whose tasks inherit a field.
 fn executors(field: &str) -> &'static [&'static str] {
     match field {
-        "docker" => &["docker"],
+        "container" => &["container"],
         "python" => &["python"],
-        "files" | "security" | "stop_signal" | "stop_scope" => &["exec", "python", "docker"],
+        "files" | "security" | "stop_signal" | "stop_scope" => &["exec", "python", "container"],
         // The other executors only poll, and request very little.
-        "resources" | "connections" => &["exec", "python", "docker", "transfer", "fake"],
+        "resources" | "connections" => &["exec", "python", "container", "transfer", "fake"],
         // A wait has a timeout of its own, is retried for as long as that lasts, and must not block other tasks.
         "retry" | "timeout" | "semaphores" => {
-            &["exec", "python", "docker", "transfer", "remote", "sql", "fake"]
+            &["exec", "python", "container", "transfer", "remote", "sql", "fake"]
         }
-        _ => &["exec", "python", "docker", "transfer", "remote", "sql", "wait", "fake"],
+        _ => &["exec", "python", "container", "transfer", "remote", "sql", "wait", "fake"],
     }
 }
 

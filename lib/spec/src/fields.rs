@@ -36,7 +36,7 @@ pub(crate) use control::{ApprovalFields, AwaitedRunFields, ChildJobFields};
 pub(crate) use data::{EventsFields, InputFields, OutputFields, WindowFields};
 pub(crate) use defaults::DefaultsFields;
 pub(crate) use duckdb::DuckDbFields;
-pub(crate) use program::{DockerFields, ExecFields, FakeFields, FileFields, RightsFields, VolumeFields};
+pub(crate) use program::{ContainerFields, ExecFields, FakeFields, FileFields, RightsFields, VolumeFields};
 pub(crate) use python::{IndexFields, PythonFields};
 pub(crate) use task::{
     BackoffFields, ResourceFields, RetryFields, SpreadFields, StopAfterFields, TaskFields,
@@ -332,7 +332,7 @@ pub(crate) fn layouts() -> Vec<Layout> {
         ExecFields::LAYOUT,
         PythonFields::LAYOUT,
         IndexFields::LAYOUT,
-        DockerFields::LAYOUT,
+        ContainerFields::LAYOUT,
         WaitFields::LAYOUT,
         ConditionFields::LAYOUT,
         RemoteFields::LAYOUT,

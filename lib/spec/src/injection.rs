@@ -79,9 +79,9 @@ fn scripts(task: &TaskSpec) -> Vec<Script<'_>> {
     let mut add = |template, language, field: &str| {
         scripts.push(Script { template, language, field: field.to_owned() })
     };
-    let mut words = task.container.entrypoint.clone();
+    let mut words = task.container.entrypoint.clone().unwrap_or_default();
     match &task.program {
-        ProgramSpec::Exec { command, .. } | ProgramSpec::Docker { command, .. } => {
+        ProgramSpec::Exec { command } | ProgramSpec::Container { command, .. } => {
             let first = words.len();
             words.extend(command.iter().map(Template::to_string));
             for (position, language) in inline_scripts(&words) {
@@ -334,7 +334,7 @@ mod tests {
             "exec: { command: [psql, db, -Atc, 'select DATA'] }",
             "exec: { command: [mysql, -u, app, db, -e, 'select DATA'] }",
             "exec: { command: [python3.12, -u, -c, 'print(\"DATA\")'] }",
-            "docker: { image: a, entrypoint: [sh, -c], command: ['echo DATA'] }",
+            "container: { image: a, entrypoint: [sh, -c], command: ['echo DATA'] }",
             "exec: { command: [./run] }, files: { run: \"#!/bin/sh\\necho DATA\" }",
             "exec: { command: [sh, -c, 'cd . && sh ./run'] }, files: { run: 'echo DATA' }",
             "exec: { command: [make] }, files: { run.sh: 'echo DATA' }",

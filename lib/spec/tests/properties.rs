@@ -177,11 +177,10 @@ fn random_patterns(rng: &mut Rng, cron: fn(String) -> Pattern, min: u64) -> Vec<
 fn random_container(rng: &mut Rng) -> Container {
     let port = |name: &str, node, udp| Port { name: name.to_owned(), container: 80, node, udp };
     Container {
-        entrypoint: rng.maybe(|_| vec!["sh".to_owned(), "-e".to_owned()]).unwrap_or_default(),
+        entrypoint: rng.maybe(|rng| vec!["sh".to_owned(); rng.index(3)]),
         work_dir: rng.maybe(|_| "/srv".to_owned()),
         tmpfs: rng.maybe(|_| vec!["/run".to_owned()]).unwrap_or_default(),
         shared_memory: rng.maybe(|rng| 1 + rng.below(1 << 30)),
-        writable: rng.index(2) == 0,
         ports: rng.maybe(|_| vec![port("a", None, false), port("b", Some(53), true)]).unwrap_or_default(),
         pull_secret: rng.maybe(|_| "registry/login".to_owned()),
     }
@@ -214,14 +213,17 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
     }
     let memory = resources["memory"];
     let program = random_program(rng);
-    let is_exec = !matches!(program, ProgramSpec::Docker { .. } | ProgramSpec::Fake(_));
+    let is_exec = !matches!(program, ProgramSpec::Container { .. } | ProgramSpec::Fake(_));
     let container = match program {
-        ProgramSpec::Docker { .. } => rng.maybe(random_container).unwrap_or_default(),
+        ProgramSpec::Container { .. } => rng.maybe(random_container).unwrap_or_default(),
         _ => Container::default(),
     };
     let trigger = if after.is_empty() { Trigger::default() } else { Trigger::ALL[rng.index(12)] };
-    let stop = StopOptions { signal: StopSignal::ALL[rng.index(7)], scope: StopScope::ALL[rng.index(2)] };
-    let has_command = matches!(program, ProgramSpec::Exec { .. } | ProgramSpec::Docker { .. });
+    let stop = StopOptions {
+        signal: rng.maybe(|rng| StopSignal::ALL[rng.index(7)]),
+        scope: StopScope::ALL[rng.index(2)],
+    };
+    let has_command = matches!(program, ProgramSpec::Exec { .. } | ProgramSpec::Container { .. });
     TaskSpec {
         trigger,
         role: TaskRole::Main,
@@ -336,7 +338,7 @@ fn random_file(rng: &mut Rng, is_exec: bool) -> TaskFile {
 fn random_program(rng: &mut Rng) -> ProgramSpec {
     let command = |rng: &mut Rng, min: u64| (0..min + rng.below(3)).map(|_| rng.template()).collect();
     match rng.below(6) {
-        0 => ProgramSpec::Exec { command: command(rng, 1), image: rng.maybe(|_| "python".to_owned()) },
+        0 => ProgramSpec::Exec { command: command(rng, 1) },
         5 if rng.below(2) == 0 => {
             let all = [
                 ("kind", "livy"),
@@ -382,7 +384,7 @@ fn random_program(rng: &mut Rng) -> ProgramSpec {
             })
         }
         3 => ProgramSpec::Transfer(transfer(rng)),
-        1 => ProgramSpec::Docker { image: rng.template(), command: command(rng, 0) },
+        1 => ProgramSpec::Container { image: rng.template(), command: command(rng, 0) },
         _ => ProgramSpec::Fake(FakeProgram {
             runs_for: rng.millis(0, 86_400_000),
             fail_first: u32::try_from(rng.below(1000)).unwrap(),

@@ -11,16 +11,16 @@ fn parse(body: &str) -> Result<Parsed, Report> {
 #[test]
 fn defaults_equal_the_fields_written_out() {
     let short = "
-defaults: { env: { A: 1, B: 2 }, retry: { max_attempts: 3 }, resources: { cpu: 2 }, docker: { image: etl } }
+defaults: { env: { A: 1, B: 2 }, retry: { max_attempts: 3 }, resources: { cpu: 2 }, container: { image: etl } }
 tasks:
-  - { name: a, docker: { command: [x] }, env: { B: own }, resources: { memory: 1Gi } }
+  - { name: a, container: { command: [x] }, env: { B: own }, resources: { memory: 1Gi } }
   - { name: b, wait: /in/ready }
   - { name: g, tasks: [{ name: ask, approval: {} }, { name: w, wait: /in/ready }] }
 finally:
   - { name: c, exec: { command: [x] }, retry: { max_attempts: 1 } }";
     let long = "
 tasks:
-  - { name: a, docker: { image: etl, command: [x] }, env: { A: 1, B: own }, resources: { cpu: 2, memory: 1Gi },
+  - { name: a, container: { image: etl, command: [x] }, env: { A: 1, B: own }, resources: { cpu: 2, memory: 1Gi },
       retry: { max_attempts: 3 } }
   - { name: b, wait: /in/ready, env: { A: 1, B: 2 } }
   - { name: g, tasks: [{ name: ask, approval: {} }, { name: w, wait: /in/ready, env: { A: 1, B: 2 } }] }
@@ -63,7 +63,7 @@ fn reports_each_error_once() {
         ("defaults: { timeout: soon }", FAKE, "soon"),
         ("defaults: { env: { A: '${params.p}' } }", FAKE, "undefined variable"),
         ("defaults: { stop_signal: SIGINT }", FAKE, "applies to none"),
-        ("", "docker: {}", "missing field `image`"),
+        ("", "container: {}", "missing field `image`"),
         ("max_active_runs: 1", FAKE, "did you mean `concurrency`"),
         ("schedule: { every: 1h, overlap: skip }", FAKE, "set `concurrency: {"),
         ("schedule: { every: 1h }\nconcurrency: { overlap: allow_all }", FAKE, "`concurrency: unlimited`"),

@@ -73,6 +73,9 @@ pub struct Launch {
     pub volumes: Vec<Volume>,
     /// Overrides for the container image's defaults.
     pub container: Container,
+    /// The digest to which the container's image is pinned, as `sha256:<hex>`. It is `None` until a node has resolved the
+    /// image's name.
+    pub image_digest: Option<String>,
     /// The name of the directory that was uploaded with the spec.
     pub upload: Option<String>,
     /// Files to create in the working directory before the attempt starts.
@@ -105,9 +108,10 @@ impl Launch {
     pub fn disconnect_grace(&self) -> Millis {
         match self.program {
             Program::Transfer => Millis(0),
-            Program::Exec { .. } | Program::Docker { .. } | Program::Python { .. } | Program::Fake { .. } => {
-                self.runtime.stop_grace
-            }
+            Program::Exec { .. }
+            | Program::Container { .. }
+            | Program::Python { .. }
+            | Program::Fake { .. } => self.runtime.stop_grace,
         }
     }
 }
@@ -134,6 +138,7 @@ canonical!(Launch {
     19: needs_inputs,
     20: service,
     27: discovery,
+    28: image_digest,
 });
 
 /// An attempt's part in service discovery (`docs/adr/0121`).
@@ -228,7 +233,7 @@ canonical!(enum Part { 1: Text(text), 2: Secret(name) });
 /// A file to create before the attempt starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LaunchFile {
-    /// The file's path, relative to the working directory.
+    /// The file's path, relative to the working directory. In a container, it can also be absolute.
     pub path: String,
     pub executable: bool,
     pub source: FileSource,
@@ -279,10 +284,10 @@ canonical!(Volume { 1: dir, 2: path, 3: read_only, 4: exists });
 /// The workload of an attempt, with all variables substituted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Program {
-    /// A command that runs on the host or in one of the node's images.
-    Exec { command: Vec<String>, image: Option<String> },
+    /// A command that runs on the host.
+    Exec { command: Vec<String> },
     /// A container. If `command` is empty, the image's default command is used.
-    Docker { image: String, command: Vec<String> },
+    Container { image: String, command: Vec<String> },
     /// Simulated work.
     Fake { runs_for: Millis, exit_code: i32, output: String },
     /// A transfer between stores, described by the files in [`TRANSFER_DIR`].
@@ -292,8 +297,8 @@ pub enum Program {
 }
 
 canonical!(enum Program {
-    1: Exec { 1: command, 2: image },
-    2: Docker { 1: image, 2: command },
+    1: Exec { 1: command },
+    2: Container { 1: image, 2: command },
     3: Fake { 1: runs_for, 2: exit_code, 3: output },
     4: Transfer,
     190: Python { 1: python, 2: args },
@@ -322,7 +327,7 @@ impl Program {
     pub fn kind(&self) -> ExecutorKind {
         match self {
             Program::Exec { .. } | Program::Python { .. } | Program::Transfer => ExecutorKind::Exec,
-            Program::Docker { .. } => ExecutorKind::Docker,
+            Program::Container { .. } => ExecutorKind::Container,
             Program::Fake { .. } => ExecutorKind::Fake,
         }
     }

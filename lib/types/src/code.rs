@@ -94,7 +94,7 @@ codes! {
         "Give each task a unique name, and list only tasks of this spec in `after`.";
     /// The task has no executor, more than one, or an unknown one.
     Executor = "E205", "missing, duplicate or unknown executor",
-        "Give each task exactly one executor, such as `exec`, `docker` or `python`. `berth explain tasks` describes them all.";
+        "Give each task exactly one executor, such as `exec`, `container` or `python`. `berth explain tasks` describes them all.";
     /// The variable is undefined or out of scope.
     Variable = "E206", "undefined variable",
         "Use one of the variables that the message lists. Outputs are available only to downstream \

@@ -124,6 +124,7 @@ pub fn test_launch(program: Program) -> Launch {
         run_dir: None,
         needs_run_dir: false,
         discovery: None,
+        image_digest: None,
         needs_inputs: false,
         service: None,
         runtime: RuntimeOptions {

@@ -311,9 +311,9 @@ impl Count {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProgramSpec {
     /// A command that is installed on the node.
-    Exec { command: Vec<Template>, image: Option<String> },
+    Exec { command: Vec<Template> },
     /// A container. If `command` is empty, the image's default command is used.
-    Docker { image: Template, command: Vec<Template> },
+    Container { image: Template, command: Vec<Template> },
     /// Simulated work, on nodes that enable it.
     Fake(FakeProgram),
     /// A transfer between stores, run by `berth-transfer`.
@@ -331,8 +331,8 @@ pub enum ProgramSpec {
 }
 
 canonical!(enum ProgramSpec {
-    1: Exec { 1: command, 2: image },
-    2: Docker { 1: image, 2: command },
+    1: Exec { 1: command },
+    2: Container { 1: image, 2: command },
     3: Fake(program),
     4: Transfer(transfer),
     5: Wait(wait),
@@ -358,15 +358,15 @@ canonical!(FakeProgram { 1: runs_for, 2: fail_first, 3: exit_code, 4: output });
 pub enum ExecutorKind {
     /// Runs a process in a cgroup.
     Exec,
-    /// Runs a Docker container.
-    Docker,
+    /// Runs a container.
+    Container,
     /// Simulates the work.
     Fake,
     /// Transfers data between stores. On the node it runs like an `exec` process.
     Transfer,
 }
 
-canonical!(enum ExecutorKind { 1: Exec, 2: Docker, 3: Fake, 4: Transfer });
+canonical!(enum ExecutorKind { 1: Exec, 2: Container, 3: Fake, 4: Transfer });
 
 impl TaskSpec {
     /// Returns the bytes of memory that the kernel lets the task use beyond its request. A task without any memory
@@ -444,7 +444,7 @@ impl ProgramSpec {
             ProgramSpec::Remote(_) => Remote::default_retry(),
             ProgramSpec::Sql(sql) => sql.default_retry(),
             ProgramSpec::Exec { .. }
-            | ProgramSpec::Docker { .. }
+            | ProgramSpec::Container { .. }
             | ProgramSpec::Fake(_)
             | ProgramSpec::Python { .. }
             | ProgramSpec::Control(_) => Retry::default(),
@@ -483,7 +483,7 @@ impl TaskSpec {
         Some(match &self.program {
             ProgramSpec::Control(_) => return None,
             ProgramSpec::Exec { .. } | ProgramSpec::Python { .. } => ExecutorKind::Exec,
-            ProgramSpec::Docker { .. } => ExecutorKind::Docker,
+            ProgramSpec::Container { .. } => ExecutorKind::Container,
             ProgramSpec::Fake(_) => ExecutorKind::Fake,
             ProgramSpec::Transfer(_)
             | ProgramSpec::Wait(_)
@@ -495,9 +495,9 @@ impl TaskSpec {
     /// Returns the templates in the program, the environment and the files.
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
         let in_program: Vec<&Template> = match &self.program {
-            ProgramSpec::Exec { command, .. } => command.iter().collect(),
+            ProgramSpec::Exec { command } => command.iter().collect(),
             ProgramSpec::Python { args, .. } => args.iter().collect(),
-            ProgramSpec::Docker { image, command } => std::iter::once(image).chain(command).collect(),
+            ProgramSpec::Container { image, command } => std::iter::once(image).chain(command).collect(),
             ProgramSpec::Fake(_) => Vec::new(),
             ProgramSpec::Transfer(Transfer { from, to, options }) => {
                 [from, to].into_iter().chain(options.iter().map(|(_, value)| value)).collect()
@@ -521,7 +521,7 @@ impl TaskSpec {
             ProgramSpec::Wait(wait) => wait.connections().collect(),
             ProgramSpec::Sql(sql) => vec![&sql.connection],
             ProgramSpec::Exec { .. }
-            | ProgramSpec::Docker { .. }
+            | ProgramSpec::Container { .. }
             | ProgramSpec::Fake(_)
             | ProgramSpec::Control(_)
             | ProgramSpec::Python { .. }
@@ -540,9 +540,9 @@ impl TaskSpec {
     pub fn secret_error(&self) -> Option<&'static str> {
         let has_secret = Template::has_secret;
         let program = match &self.program {
-            ProgramSpec::Exec { command, .. } => command.iter().any(has_secret),
+            ProgramSpec::Exec { command } => command.iter().any(has_secret),
             ProgramSpec::Python { args, .. } => args.iter().any(has_secret),
-            ProgramSpec::Docker { image, command } => has_secret(image) || command.iter().any(has_secret),
+            ProgramSpec::Container { image, command } => has_secret(image) || command.iter().any(has_secret),
             // Secrets are safe in the requests of a remote job, because those are stored in files that only
             // `berth-transfer` reads.
             ProgramSpec::Fake(_) | ProgramSpec::Remote(_) => false,
@@ -582,7 +582,7 @@ impl ExecutorKind {
     pub fn as_str(self) -> &'static str {
         match self {
             ExecutorKind::Exec => "exec",
-            ExecutorKind::Docker => "docker",
+            ExecutorKind::Container => "container",
             ExecutorKind::Fake => "fake",
             ExecutorKind::Transfer => "transfer",
         }

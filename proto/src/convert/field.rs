@@ -109,7 +109,7 @@ macro_rules! choice {
 }
 
 choice!(Dst: Vixie, Literal);
-choice!(ExecutorKind: Exec, Docker, Fake, Transfer);
+choice!(ExecutorKind: Exec, Container, Fake, Transfer);
 choice!(Isolation: Cgroups, PidNamespace, Sandbox, Network);
 choice!(JobKind: Job, Service);
 choice!(JoinPolicy: SameRun, Latest, Window);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use berth_types::job_spec::ExecutorKind::{self, Docker, Exec, Fake, Transfer};
+use berth_types::job_spec::ExecutorKind::{self, Container, Exec, Fake, Transfer};
 use berth_types::model::{Packing, PoolSpec, Scaling, Shape};
 use berth_types::name::{NAME_MAX, NameKind};
 use berth_types::resources::{CPU, MEMORY};
@@ -58,13 +58,13 @@ fn scaling(scaling: v1::Scaling) -> Result<Scaling, Error> {
     for executor in &scaling.executors {
         executors.extend(parse_keyword(
             executor,
-            &[Exec, Docker, Fake, Transfer],
+            &[Exec, Container, Fake, Transfer],
             ExecutorKind::as_str,
             "executors",
         )?);
     }
     if executors.is_empty() {
-        executors = [Exec, Docker, Transfer].into();
+        executors = [Exec, Container, Transfer].into();
     }
     let duration = |ms: Option<u64>, default: Millis, field| {
         check_range(ms.unwrap_or(default.0), DURATION_MIN.0, DURATION_MAX.0, field).map(Millis)

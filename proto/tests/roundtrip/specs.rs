@@ -23,7 +23,6 @@ fn task(name: &str, after: Vec<u32>) -> v1::TaskSpec {
         after,
         count: Some(v1::task_spec::Count::Single(v1::Single {})),
         program: Some(v1::task_spec::Program::Exec(v1::ExecProgram {
-            image: None,
             command: vec!["/bin/true".to_owned()],
         })),
         retry: Some(v1::Retry {
@@ -88,7 +87,7 @@ fn spec_with_size(bytes: usize) -> v1::JobSpec {
         let mut command = vec!["x".repeat(60_000); bytes / 60_000];
         command.push("x".repeat(last));
         let mut spec = spec();
-        spec.tasks[0].program = Some(v1::task_spec::Program::Exec(v1::ExecProgram { image: None, command }));
+        spec.tasks[0].program = Some(v1::task_spec::Program::Exec(v1::ExecProgram { command }));
         spec
     };
     let small = checked(|spec| *spec = with(1_000)).expect("the spec should be within the size limit");
@@ -112,7 +111,8 @@ fn rejects_what_the_parser_rejects() {
     let path_in_task = |change: &dyn Fn(&mut v1::TaskSpec)| error_path(|spec| change(&mut spec.tasks[0]));
     let env = |name: &str| vec![v1::EnvTemplate { name: name.to_owned(), value: String::new() }];
     let stop_after = Some(v1::on_disconnect::Policy::StopAfterMs(4_999));
-    let docker = v1::DockerProgram { image: "a".into(), work_dir: "/proc/1".into(), ..Default::default() };
+    let container =
+        v1::ContainerProgram { image: "a".into(), work_dir: "/proc/1".into(), ..Default::default() };
     let keep_user = v1::SecurityOptions { user: Some(u32::MAX), ..Default::default() };
     assert!(checked(|spec| spec.tasks[0].stop_grace_ms = 3_600_000).is_ok());
     let paths = [
@@ -122,11 +122,11 @@ fn rejects_what_the_parser_rejects() {
         path_in_task(&|task| task.env = env("A\nB")),
         path_in_task(&|task| task.resources = [("memory".to_owned(), 0)].into()),
         path_in_task(&|task| task.retry.as_mut().unwrap().max_attempts = u32::MAX),
-        path_in_task(&|task| task.program = Some(v1::task_spec::Program::Docker(docker.clone()))),
+        path_in_task(&|task| task.program = Some(v1::task_spec::Program::Container(container.clone()))),
         path_in_task(&|task| task.security = Some(keep_user.clone())),
     ];
     let fields = "stop_grace on_disconnect.stop_after env env resources.memory retry.max_attempts \
-                  docker.work_dir security.user";
+                  container.work_dir security.user";
     assert_eq!(paths.join(" ").replace("tasks[0].", ""), fields);
     assert_eq!(error_path(|spec| spec.kind = v1::JobKind::Service.into()), "kind");
     let kind = v1::ParamKind::Integer.into();

@@ -54,10 +54,7 @@ fn reparsed(template: Template) -> Template {
 
 fn program() -> impl Strategy<Value = ProgramSpec> {
     prop_oneof![
-        vec(template(), 1..4).prop_map(|command| ProgramSpec::Exec {
-            image: (command.len() == 2).then(|| "python".into()),
-            command
-        }),
+        vec(template(), 1..4).prop_map(|command| ProgramSpec::Exec { command }),
         ("[a-z]{1,9}", vec(template(), 0..3), any::<bool>()).prop_map(|(name, args, is_set)| {
             let entry =
                 [PythonEntry::Script, PythonEntry::Module, PythonEntry::Code][args.len()](name.clone());
@@ -78,7 +75,7 @@ fn program() -> impl Strategy<Value = ProgramSpec> {
                 args,
             }
         }),
-        ("[a-z]{1,9}", vec(template(), 0..4)).prop_map(|(image, command)| ProgramSpec::Docker {
+        ("[a-z]{1,9}", vec(template(), 0..4)).prop_map(|(image, command)| ProgramSpec::Container {
             image: Template::parse(&image).expect("no variables"),
             command,
         }),
@@ -177,7 +174,7 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
             };
             let memory_max = limited.then(|| resources.get("memory").copied().unwrap_or(1 << 20));
             let container = match &program {
-                ProgramSpec::Docker { .. } => sample_container(),
+                ProgramSpec::Container { .. } => sample_container(),
                 _ => Container::default(),
             };
             let max_parallel = (index != 2 && count != Count::Single).then_some(2);
@@ -240,11 +237,10 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
 
 fn sample_container() -> Container {
     Container {
-        entrypoint: vec!["sh".to_owned()],
+        entrypoint: Some(Vec::new()),
         work_dir: Some("/srv".to_owned()),
         tmpfs: vec!["/run".to_owned()],
         shared_memory: Some(1 << 20),
-        writable: true,
         ports: vec![Port { name: "http".to_owned(), container: 80, node: Some(8080), udp: false }],
         pull_secret: Some("registry/login".to_owned()),
     }
@@ -432,7 +428,7 @@ pub(crate) fn notify() -> impl Strategy<Value = Vec<Notify>> {
 }
 
 pub(crate) fn facts() -> impl Strategy<Value = NodeFacts> {
-    let kind = prop_oneof![Just(ExecutorKind::Exec), Just(ExecutorKind::Docker), Just(ExecutorKind::Fake)];
+    let kind = prop_oneof![Just(ExecutorKind::Exec), Just(ExecutorKind::Container), Just(ExecutorKind::Fake)];
     let feature =
         prop_oneof![Just(Isolation::Cgroups), Just(Isolation::PidNamespace), Just(Isolation::Network)];
     let status = (any::<bool>(), ".{0,20}", btree_set(feature, 0..3))
@@ -585,8 +581,8 @@ pub(crate) fn rejection() -> impl Strategy<Value = Rejection> {
 pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
     let texts = || vec(".{0,8}", 1..4);
     let program = prop_oneof![
-        texts().prop_map(|command| Program::Exec { command, image: None }),
-        (".{0,8}", texts()).prop_map(|(image, command)| Program::Docker { image, command }),
+        texts().prop_map(|command| Program::Exec { command }),
+        (".{0,8}", texts()).prop_map(|(image, command)| Program::Container { image, command }),
         (duration(), any::<i32>(), ".{0,8}").prop_map(|(runs_for, exit_code, output)| Program::Fake {
             runs_for,
             exit_code,
@@ -630,6 +626,7 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
                 )| Launch {
                     origin: None,
                     discovery: None,
+                    image_digest: None,
                     needs_inputs: user.is_some(),
                     service: user.map(|_| Default::default()),
                     program,

@@ -105,7 +105,7 @@ impl Vault {
             let Variable::Connection { field, .. } = variable else { continue };
             let text = variable.stored_secret().and_then(|name| values.get(&name));
             let text = text.map_or("", String::as_str);
-            let is_container = matches!(task.program, ProgramSpec::Docker { .. });
+            let is_container = matches!(task.program, ProgramSpec::Container { .. });
             if is_container
                 && field == "password"
                 && connection::uses_node_identity(&connection::parse(text).0)

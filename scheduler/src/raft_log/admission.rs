@@ -85,7 +85,7 @@ fn missing_secret(state: &State, owner: &str, spec: &JobSpec) -> Option<FieldVio
     let (kind, name, field) = match name.strip_prefix(CONNECTION_PREFIX) {
         Some(connection) => match spec.tasks.get(index).map(|task| &task.program) {
             Some(ProgramSpec::Sql(_)) => ("connection", connection, "sql"),
-            Some(ProgramSpec::Exec { .. } | ProgramSpec::Python { .. } | ProgramSpec::Docker { .. }) => {
+            Some(ProgramSpec::Exec { .. } | ProgramSpec::Python { .. } | ProgramSpec::Container { .. }) => {
                 ("connection", connection, "connections")
             }
             _ => ("connection", connection, "transfer"),
@@ -135,7 +135,7 @@ fn forbidden(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
     let line = permission.policy_line(&spec.tenant);
     let field = match permission.key {
         Permission::HOST_NETWORK => "network",
-        Permission::STATIC_PORTS => "docker.ports",
+        Permission::STATIC_PORTS => "container.ports",
         _ => "security",
     };
     let message = format!("no node is allowed to run task {task}: it requires `{line}` in the node's policy");

@@ -171,7 +171,7 @@ def leaks_item() -> None:
         (lambda: same.map("text"), "requires a list"),
         (lambda: same.options(if_=same() > same())(), "cannot compare"),
         (lambda: same.options(if_=same.map([1]))(), "comes from many tasks"),
-        (lambda: same.options(docker={"image": "a"}, requirements=["b"])(), "cannot have `requirements`"),
+        (lambda: same.options(container={"image": "a"}, requirements=["b"])(), "cannot have `requirements`"),
         (lambda: berth.group(lambda item: same.map(item)).map([[1]]), "another `map`"),
         (lambda: berth.else_().__enter__(), "must directly follow"),
         (lambda: flows.choose("a"), "nothing to choose from"),

@@ -14,7 +14,7 @@ tasks:
       conf/app.ini: "run=${run.id}"
       tool: { url: "https://example.com/tool", checksum: "sha256:0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a" }
   - name: container
-    docker: { image: "nginx:1", entrypoint: nginx, work_dir: /srv, tmpfs: /run, shared_memory: 64Mi, ports: { http: 80 } }
+    container: { image: "nginx:1", entrypoint: nginx, work_dir: /srv, tmpfs: /run, shared_memory: 64Mi, ports: { http: 80 } }
   - name: copy
     transfer: { from: /in/, to: /out/, include: "*.csv", max_rate: 10Mi, files: { min_size: 1Ki, newer_than: 1d, mirror: 10 } }
   - name: sensor

@@ -62,8 +62,8 @@ pub(crate) struct ScalingFlags {
     /// Instance attributes to match against constraints (e.g. zone=a,class=db)
     #[arg(long, value_name = "NAME=VALUE", value_delimiter = ',', value_parser = parse_attribute)]
     attributes: Option<Vec<(String, String)>>,
-    /// Executors available on each instance [default: exec,docker,transfer]
-    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = ["exec", "docker", "transfer", "fake"])]
+    /// Executors available on each instance [default: exec,container,transfer]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = ["exec", "container", "transfer", "fake"])]
     executors: Option<Vec<String>>,
     /// Remove an instance after it has been idle this long [default: 10m]
     #[arg(long, value_name = "DURATION")]

@@ -64,7 +64,7 @@ impl Attempt {
     }
 
     async fn try_start(&mut self, starting: &Semaphore) -> Result<Timestamp, Error> {
-        let Program::Docker { image, command } = &self.launch.params.program else {
+        let Program::Container { image, command } = &self.launch.params.program else {
             return Err(Error::NotDocker);
         };
         let Shared { config, engine, images, .. } = &*self.shared;
@@ -152,7 +152,7 @@ impl Attempt {
     }
 
     async fn create_and_start(&self, found: ImageInspect) -> Result<Timestamp, Error> {
-        let Program::Docker { image, command } = &self.launch.params.program else {
+        let Program::Container { image, command } = &self.launch.params.program else {
             return Err(Error::NotDocker);
         };
         self.container_record(None).create(&self.launch.dir).map_err(|error| match error.kind() {
@@ -173,7 +173,7 @@ impl Attempt {
             return Err(Error::StartedBefore);
         }
         let devices =
-            config.devices.allocate(Kind::Docker, self.launch.attempt, &self.launch.params.resources)?;
+            config.devices.allocate(Kind::Container, self.launch.attempt, &self.launch.params.resources)?;
         let writable = Writable::of(&self.launch).map_err(Error::ContainerRecord)?;
         let user = User::of(&self.launch);
         let store = config.secrets.clone();

@@ -41,12 +41,12 @@ impl Command {
     /// Combines the task's `command` and options with the image's defaults.
     pub(crate) fn new(launch: &Launch, command: &[String], image: &ImageConfig) -> Command {
         let options = &launch.params.container;
-        let words = if options.entrypoint.is_empty() {
+        let words = if let Some(entrypoint) = &options.entrypoint {
+            [entrypoint.as_slice(), command].concat()
+        } else {
             let arguments =
                 if command.is_empty() { image.cmd.as_deref().unwrap_or_default() } else { command };
             [image.entrypoint.as_deref().unwrap_or_default(), arguments].concat()
-        } else {
-            [options.entrypoint.as_slice(), command].concat()
         };
         let image_dir = image.working_dir.as_deref().filter(|dir| !matches!(*dir, "" | "/"));
         let task_path =

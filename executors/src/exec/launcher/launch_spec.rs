@@ -29,7 +29,7 @@ impl Launcher {
     pub(super) fn build_spec(&self, launch: &Launch, image: Option<Image>) -> Result<LaunchSpec, Error> {
         let transfer = &self.host.config.transfer_program;
         let command = match (&launch.params.program, transfer) {
-            (executor::Program::Exec { command, .. }, _) => command.clone(),
+            (executor::Program::Exec { command }, _) => command.clone(),
             (executor::Program::Python { args, .. }, _) => {
                 [python::INTERPRETER.to_owned()].into_iter().chain(args.iter().cloned()).collect()
             }

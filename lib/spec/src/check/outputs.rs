@@ -108,9 +108,9 @@ impl TaskFields {
     pub(super) fn templates(&self) -> Vec<(&Template, Span, &str)> {
         let mut found = Vec::new();
         let exec = self.exec.value().and_then(|exec| exec.command.value());
-        let docker = self.docker.value();
-        let in_docker = docker.and_then(|docker| docker.command.value());
-        for argument in exec.into_iter().chain(in_docker).flat_map(|Command(arguments)| arguments) {
+        let container = self.container.value();
+        let in_container = container.and_then(|container| container.command.value());
+        for argument in exec.into_iter().chain(in_container).flat_map(|Command(arguments)| arguments) {
             found.push((&argument.value.0, argument.span, argument.path.as_str()));
         }
         for argument in
@@ -118,7 +118,7 @@ impl TaskFields {
         {
             found.push((&argument.value.0, argument.span, argument.path.as_str()));
         }
-        if let Some(image) = docker.and_then(|docker| docker.image.valid()) {
+        if let Some(image) = container.and_then(|container| container.image.valid()) {
             found.push((&image.value.0, image.span, image.path.as_str()));
         }
         if let Some(sql) = self.sql.valid() {

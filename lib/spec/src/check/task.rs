@@ -73,12 +73,12 @@ pub(super) fn check_partial_success<'a>(
 
 /// Requires an image. The layout cannot, because either the task or the job's `defaults` may omit it.
 fn check_image(task: &TaskFields, reader: &mut Reader<'_>) {
-    if let Some(docker) = task.docker.valid()
-        && matches!(docker.value.image, Slot::Absent)
-        && !docker.value.incomplete
+    if let Some(container) = task.container.valid()
+        && matches!(container.value.image, Slot::Absent)
+        && !container.value.incomplete
     {
-        let message = format!("missing field `image` in docker of {}", describe_task(task));
-        reader.report(docker.diagnostic(Code::Missing, message).help("add `image: ...`"));
+        let message = format!("missing field `image` in container of {}", describe_task(task));
+        reader.report(container.diagnostic(Code::Missing, message).help("add `image: ...`"));
     }
 }
 
@@ -153,7 +153,7 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
     let mut given: Vec<_> = [
         present(&fields.exec, "exec"),
         present(&fields.python, "python"),
-        present(&fields.docker, "docker"),
+        present(&fields.container, "container"),
         present(&fields.transfer, "transfer"),
         present(&fields.wait, "wait"),
         present(&fields.wait_for_run, "wait_for_run"),
@@ -196,7 +196,7 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
 /// Returns the task's executor kind, if it has one.
 fn kind(task: &TaskFields) -> Option<ExecutorKind> {
     let exec = (task.exec.value().is_some() || task.python.value().is_some()).then_some(ExecutorKind::Exec);
-    let docker = || task.docker.value().map(|_| ExecutorKind::Docker);
+    let container = || task.container.value().map(|_| ExecutorKind::Container);
     let transfer = || {
         let is_any = task.transfer.value().is_some()
             || task.wait.value().is_some()
@@ -204,7 +204,7 @@ fn kind(task: &TaskFields) -> Option<ExecutorKind> {
             || task.sql.value().is_some();
         is_any.then_some(ExecutorKind::Transfer)
     };
-    exec.or_else(docker).or_else(transfer).or_else(|| task.fake.value().map(|_| ExecutorKind::Fake))
+    exec.or_else(container).or_else(transfer).or_else(|| task.fake.value().map(|_| ExecutorKind::Fake))
 }
 
 /// Reports files, security settings and stop options that the task's executor does not support.

@@ -1,7 +1,7 @@
 //! Field definitions for a job's `defaults`. `crate::defaults` copies them into the tasks.
 
 use super::task::Grace;
-use super::{DockerFields, PythonFields, ResourceFields, RetryFields, RightsFields, Timeout};
+use super::{ContainerFields, PythonFields, ResourceFields, RetryFields, RightsFields, Timeout};
 use crate::reader::object::object;
 use crate::shape::OnDisconnectShape;
 use crate::shape::collection::OneOrMore;
@@ -17,9 +17,9 @@ object! {
     DefaultsFields, "defaults" {
         /// Environment variables. Merged.
         optional env: Env;
-        /// Connections to pass as environment variables, for `exec`, `docker` and `transfer` tasks.
+        /// Connections to pass as environment variables, for `exec`, `container` and `transfer` tasks.
         optional connections: Connections;
-        /// Resource requests and limits, for `exec`, `docker` and `transfer` tasks. Merged.
+        /// Resource requests and limits, for `exec`, `container` and `transfer` tasks. Merged.
         optional resources: ResourceFields;
         /// Retry policy, except for `wait` tasks.
         optional retry: RetryFields, aka "retries";
@@ -27,20 +27,20 @@ object! {
         optional timeout: Timeout, aka "execution_timeout";
         /// Semaphores that each attempt holds, except for `wait` tasks.
         optional semaphores: Semaphores, aka "pool";
-        /// Container settings, such as `image`, for `docker` tasks. Merged.
-        optional docker: DockerFields, aka "image", aka "container";
+        /// Container settings, such as `image`, for `container` tasks. Merged.
+        optional container: ContainerFields, aka "image", aka "docker";
         /// Settings such as `requirements` and `index`, for `python` tasks. Merged. These tasks also inherit the
         /// defaults for `exec` tasks.
         optional python: PythonFields;
-        /// Files to create, for `exec` and `docker` tasks. Merged.
+        /// Files to create, for `exec` and `container` tasks. Merged.
         optional files: FileMap;
-        /// Additional privileges, for `exec` and `docker` tasks.
+        /// Additional privileges, for `exec` and `container` tasks.
         optional security: RightsFields;
         /// Grace period between the stop signal and SIGKILL.
         optional stop_grace: Grace;
-        /// Stop signal, for `exec` and `docker` tasks.
+        /// Stop signal, for `exec` and `container` tasks.
         optional stop_signal: StopSignalWord;
-        /// Processes that receive the stop signal, for `exec` and `docker` tasks.
+        /// Processes that receive the stop signal, for `exec` and `container` tasks.
         optional stop_scope: StopScopeWord;
         /// Network access.
         optional network: NetworkWord;

@@ -6,10 +6,10 @@ use crate::reader::Slot;
 use crate::reader::object::object;
 use crate::shape::amount::Memory;
 use crate::shape::collection::OneOrMore;
-use crate::shape::program::{Checksum, Command, Ports, VolumePath};
+use crate::shape::program::{Checksum, Command, Entrypoint, Ports, VolumePath, WorkDir};
 use crate::shape::secret::SecretName;
 use crate::shape::template::{AnyText, OutputReference, TemplateText};
-use crate::shape::text::{Flag, FreeText, Name};
+use crate::shape::text::{Flag, FreeText};
 use crate::shape::{integer, millis};
 
 object! {
@@ -18,15 +18,12 @@ object! {
         /// Executable and arguments. They are not interpreted by a shell. An argument that contains
         /// `${params.NAME[*]}` or `${tasks.NAME.outputs.KEY[*]}` is repeated for each value of the list.
         required command: Command, aka "cmd", aka "args", aka "argv", aka "script", aka "run";
-        /// Image to use as the task's root file system instead of the node's. Names a root file system or an
-        /// OCI layout in the node's `image_dir`. With `berth dev`, images are in the `images` directory.
-        optional image: Name, aka "rootfs", aka "chroot";
     }
 }
 
 object! {
-    /// Runs a Docker container.
-    DockerFields, "docker" {
+    /// Runs an image, as `docker run` does.
+    ContainerFields, "container" {
         /// Image name and tag. Required, unless the job's `defaults` set it.
         optional image: TemplateText, aka "img", aka "container";
         /// Name of a secret with credentials for the image's registry: `USER:PASSWORD`, or the contents of the
@@ -34,16 +31,15 @@ object! {
         optional pull_secret: SecretName, aka "image_pull_secret", aka "imagepullsecrets", aka "auth";
         /// Overrides the image's command.
         optional command: Command, aka "cmd", aka "args", aka "argv";
-        /// Overrides the image's entrypoint.
-        optional entrypoint: OneOrMore<FreeText>, aka "entry_point";
-        /// Working directory. Defaults to the image's, or to a private directory if the image sets none.
-        optional work_dir: VolumePath, aka "workdir", aka "working_dir", aka "working_directory", aka "workingdir";
+        /// Overrides the image's entrypoint, and with it the image's command. `[]` clears both.
+        optional entrypoint: Entrypoint, aka "entry_point";
+        /// Working directory. Defaults to the image's. If that sets none, the task starts where its upload or its
+        /// relative `files` are, or else in `/`.
+        optional work_dir: WorkDir, aka "workdir", aka "working_dir", aka "working_directory", aka "workingdir";
         /// Paths at which to mount an empty tmpfs, such as `/run`.
         optional tmpfs: OneOrMore<VolumePath>;
         /// Size of `/dev/shm`.
         optional shared_memory: Memory, aka "shm_size", aka "shm", aka "ipc";
-        /// Makes the container's root file system writable.
-        optional writable: Flag = "false", aka "read_write";
         /// Named ports to publish on the node. `http: 80` uses any free host port, and `http: "8080:80"` uses
         /// host port 8080 if the node's policy allows it. The assigned ports are shown by
         /// `berth run show RUN --tasks` and passed to the task in variables like `BERTH_PORT_HTTP`.
@@ -114,7 +110,7 @@ object! {
 }
 
 object! {
-    /// A file created in the task's working directory, from `text`, `output`, `outputs`, or `url` and `checksum`.
+    /// A file created for the task, from `text`, `output`, `outputs`, or `url` and `checksum`.
     FileFields, "file" {
         /// File contents. Variables are expanded.
         optional text: AnyText, aka "content", aka "data";

@@ -3,7 +3,8 @@
 use berth_types::job_spec::{Boundary, StopOptions};
 
 use super::{
-    ApprovalFields, ChildJobFields, DockerFields, DuckDbFields, ExecFields, FakeFields, RightsFields, Timeout,
+    ApprovalFields, ChildJobFields, ContainerFields, DuckDbFields, ExecFields, FakeFields, RightsFields,
+    Timeout,
 };
 use crate::reader::Spanned;
 use crate::reader::object::object;
@@ -82,8 +83,8 @@ object! {
             aka "shell", aka "process";
         /// Runs a Python program with its dependencies, in a sandbox. It supports every setting of an `exec` task.
         executor python: PythonShape, in Service, aka "py", aka "python_callable";
-        /// Runs a Docker container.
-        executor docker: DockerFields, in Service, aka "container", aka "image", aka "podman";
+        /// Runs a container.
+        executor container: ContainerFields, in Service, aka "docker", aka "image", aka "podman";
         /// Copies files between stores and nodes. An interrupted transfer resumes where it stopped.
         executor transfer: TransferShape, aka "copy", aka "cp", aka "sync";
         /// Waits for conditions (a sensor), using minimal resources. Accepts a location that must exist, such
@@ -127,8 +128,8 @@ object! {
         /// have exited.
         optional stop_grace: Grace = "10s", in Service, aka "grace_period", aka "kill_timeout",
             aka "terminationgraceperiodseconds";
-        /// Signal that asks an `exec` or `docker` task to stop: `SIGTERM` (default), `SIGINT`, `SIGHUP`,
-        /// `SIGQUIT`, `SIGUSR1`, `SIGUSR2` or `SIGWINCH`.
+        /// Signal that asks an `exec` or `container` task to stop: `SIGTERM`, `SIGINT`, `SIGHUP`,
+        /// `SIGQUIT`, `SIGUSR1`, `SIGUSR2` or `SIGWINCH`. Defaults to the image's `STOPSIGNAL`, or else to `SIGTERM`.
         optional stop_signal: StopSignalWord, in Service, aka "kill_signal", aka "stopsignal", aka "signal";
         /// Processes that receive the stop signal. `all` (default) signals every process of the task. `main`
         /// signals only the process that the command started, for programs that stop their own workers.
@@ -154,7 +155,7 @@ object! {
         optional volumes: VolumeList, in Service, aka "volume", aka "mounts", aka "volume_mounts", aka "volumemounts";
         /// Files to create in the working directory before the task starts, keyed by relative path. Each is
         /// either a string, in which variables are expanded, or a download: `{ url: "https://...", checksum:
-        /// "sha256:..." }`.
+        /// "sha256:..." }`. A `container` task can also use absolute paths, which are inside its image.
         optional files: FileMap, in Service, aka "file", aka "templates", aka "template", aka "artifacts",
             aka "artifact", aka "configs";
         /// Anti-affinity. With `node`, each node runs at most one task of the array at a time.
@@ -198,7 +199,7 @@ impl TaskFields {
 
     pub(crate) fn stop_options(&self) -> StopOptions {
         StopOptions {
-            signal: self.stop_signal.value().map(|signal| signal.0).unwrap_or_default(),
+            signal: self.stop_signal.value().map(|signal| signal.0),
             scope: self.stop_scope.value().map(|scope| scope.0).unwrap_or_default(),
         }
     }

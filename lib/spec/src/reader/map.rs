@@ -8,7 +8,7 @@ use crate::diagnostic::wording::{closest, did_you_mean, list, nearest, quote};
 use crate::fields::{
     ApprovalFields, ChildJobFields, EventsFields, JobFields, ScheduleFields, TaskFields, service, transfer,
 };
-use crate::fields::{ConditionFields, FileFields};
+use crate::fields::{ConditionFields, ContainerFields, ExecFields, FileFields};
 use crate::reader::object::{Field, Layout, Object, Presence};
 use crate::reader::{Reader, Slot, Spanned};
 use crate::shape::Shape;
@@ -238,6 +238,12 @@ fn replacement_hint(key: &str, layout: &Layout) -> Option<String> {
         "secret" if layout.title == FileFields::LAYOUT.title => secret::REFERENCE_HELP,
         "job" | "external_dag_id" if layout.title == ConditionFields::LAYOUT.title => {
             "to wait for another job, use a task with `wait_for_run: JOB`"
+        }
+        "image" if layout.title == ExecFields::LAYOUT.title => {
+            "to run an image, replace `exec` with `container: { image: NAME, command: [...] }`"
+        }
+        "writable" if layout.title == ContainerFields::LAYOUT.title => {
+            "remove it; a container's root file system is always writable"
         }
         _ if layout.title != TaskFields::LAYOUT.title => return None,
         "after_each" => "put both tasks in a group with `for_each` or `count`, and connect them with `after`",

@@ -49,7 +49,7 @@ fn stub() -> String {
 fn applies_to_functions(field: &Field) -> bool {
     match field.name {
         "count" | "for_each" => false,
-        "exec" | "python" | "docker" => true,
+        "exec" | "python" | "container" => true,
         _ => field.presence != Presence::Executor,
     }
 }

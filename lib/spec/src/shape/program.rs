@@ -1,14 +1,18 @@
 //! Values that describe a program: command, environment, files, ports and volumes.
 
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{FILES_MAX, FileContent, PORTS_MAX, Port, TaskFile, VolumeMount};
+use berth_types::job_spec::{
+    Container, ExecutorKind, FILES_MAX, FileContent, PORTS_MAX, Port, TaskFile, VolumeMount,
+};
 use berth_types::name::{RESERVED_ENV_PREFIX, is_env_name};
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::quote;
 use crate::fields::{FileFields, VolumeFields};
 use crate::reader::{Reader, Spanned};
+use crate::shape::collection::OneOrMore;
 use crate::shape::template::{self, AnyText, OutputReference};
+use crate::shape::text::FreeText;
 use crate::shape::{Shape, secret};
 use crate::syntax::tree::{self, Node, ScalarKind};
 
@@ -128,9 +132,10 @@ impl Shape for FileMap {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let files =
             reader.entries(node, "a map of paths to file contents", FILES_HELP, |entry, reader| {
-                if let Some(error) = TaskFile::path_error(&entry.key) {
+                // The executor is not known yet, so this allows every path that some executor does.
+                if let Some(error) = TaskFile::path_error(&entry.key, ExecutorKind::Container) {
                     let message = format!("the path {} {error}", quote(&entry.key));
-                    reader.report(reader.invalid_value(entry.key_span, message));
+                    return reader.reject(reader.invalid_value(entry.key_span, message));
                 }
                 read_file(&entry.key, &entry.value, reader)
             })?;
@@ -335,6 +340,41 @@ fn validate_mount_path(path: &str, node: &Node, reader: &mut Reader<'_>) -> Opti
     let Some(error) = VolumeMount::path_error(path) else { return Some(path.to_owned()) };
     let message = format!("the path {} {error}", quote(path));
     reader.reject(reader.invalid_value(node.span, message).help(VOLUME_HELP))
+}
+
+/// The working directory of a container.
+#[derive(Debug)]
+pub(crate) struct WorkDir(pub(crate) String);
+
+impl Shape for WorkDir {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let path = reader.string(node, "a path")?.to_owned();
+        let Some(error) = Container::work_dir_error(&path) else { return Some(WorkDir(path)) };
+        reader.reject(reader.invalid_value(node.span, format!("the path {} {error}", quote(&path))))
+    }
+
+    fn schema() -> Value {
+        json!({ "type": "string", "pattern": "^/" })
+    }
+}
+
+/// A replacement for an image's entrypoint. It can be empty.
+#[derive(Debug)]
+pub(crate) struct Entrypoint(pub(crate) Vec<String>);
+
+impl Shape for Entrypoint {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if matches!(&node.value, tree::Value::List(items) if items.is_empty()) {
+            return Some(Entrypoint(Vec::new()));
+        }
+
+        let words = OneOrMore::<FreeText>::read(node, reader)?.0.into_iter().map(|word| word.value.0);
+        Some(Entrypoint(Container::normalize_entrypoint(words.collect())))
+    }
+
+    fn schema() -> Value {
+        json!({ "anyOf": [FreeText::schema(), { "type": "array", "items": FreeText::schema() }] })
+    }
 }
 
 /// The volumes of one task.

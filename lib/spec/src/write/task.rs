@@ -4,7 +4,7 @@ use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     Approval, AwaitedRun, ChildJob, Container, Control, FakeProgram, FileContent, OnDisconnect, PackageIndex,
     PlacementOptions, Port, ProgramSpec, Python, Retry, SecurityOptions, Spread, StopOptions, StopScope,
-    StopSignal, TaskFile, TaskSpec, VolumeMount,
+    TaskFile, TaskSpec, VolumeMount,
 };
 use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Millis;
@@ -59,7 +59,7 @@ pub(super) fn fields(task: &TaskSpec, members: Vec<Map>, purpose: Purpose) -> Ma
         .optional("retry", (*retry != program.default_retry()).then(|| retry_policy(retry)))
         .optional("timeout", runtime.timeout.map(plain))
         .optional("stop_grace", runs_on_node.then(|| plain(runtime.stop_grace)))
-        .optional("stop_signal", (signal != StopSignal::default()).then(|| plain(signal.as_str())))
+        .optional("stop_signal", signal.map(|signal| plain(signal.as_str())))
         .optional("stop_scope", (scope != StopScope::default()).then(|| plain(scope.as_str())))
         .optional("network", runtime.network.map(|network| plain(network.as_str())))
         .optional("on_disconnect", on_disconnect.map(disconnect_policy))
@@ -77,11 +77,10 @@ pub(super) fn fields(task: &TaskSpec, members: Vec<Map>, purpose: Purpose) -> Ma
 
 fn executor(program: &ProgramSpec, container: &Container, members: Vec<Map>) -> (&'static str, Node) {
     let (key, fields) = match program {
-        ProgramSpec::Exec { command, image } => {
-            let fields = Map::new().optional("image", image.as_ref().map(quoted));
-            ("exec", fields.field("command", list(command, quoted)))
+        ProgramSpec::Exec { command } => ("exec", Map::new().field("command", list(command, quoted))),
+        ProgramSpec::Container { image, command } => {
+            ("container", container_fields(image, command, container))
         }
-        ProgramSpec::Docker { image, command } => ("docker", docker(image, command, container)),
         ProgramSpec::Fake(program) => ("fake", fake(program)),
         ProgramSpec::Python { python: program, args } => ("python", python(program, args)),
         ProgramSpec::Transfer(transfer) => ("transfer", transfer::transfer(transfer)),
@@ -99,8 +98,8 @@ fn executor(program: &ProgramSpec, container: &Container, members: Vec<Map>) -> 
     (key, fields.into())
 }
 
-fn docker(image: &Template, command: &[Template], container: &Container) -> Map {
-    let Container { entrypoint, work_dir, tmpfs, shared_memory, writable, ports, pull_secret } = container;
+fn container_fields(image: &Template, command: &[Template], container: &Container) -> Map {
+    let Container { entrypoint, work_dir, tmpfs, shared_memory, ports, pull_secret } = container;
     let ports = ports.iter().map(|Port { name, container, node, udp }| {
         let node = node.map(|node| format!("{node}:")).unwrap_or_default();
         let protocol = if *udp { "/udp" } else { "" };
@@ -110,11 +109,10 @@ fn docker(image: &Template, command: &[Template], container: &Container) -> Map 
         .field("image", quoted(image))
         .non_empty("command", list(command, quoted))
         .optional("pull_secret", pull_secret.as_ref().map(quoted))
-        .non_empty("entrypoint", list(entrypoint, quoted))
+        .optional("entrypoint", entrypoint.as_ref().map(|words| list(words, quoted)))
         .optional("work_dir", work_dir.as_ref().map(quoted))
         .non_empty("tmpfs", list(tmpfs, quoted))
         .optional("shared_memory", shared_memory.map(size))
-        .flag("writable", *writable)
         .non_empty("ports", Map::named(ports))
 }
 

@@ -2,5 +2,5 @@ name: orders
 tasks:
   - exec: {}
   - name: b
-    docker: { command: ["x"] }
+    container: { command: ["x"] }
     retry: {}

@@ -3,6 +3,6 @@ kind: Job
 name: orders
 tasks:
   - name: load
-    docker: { image: "postgres:17", command: [psql, "${connections.crm.url}"] }
+    container: { image: "postgres:17", command: [psql, "${connections.crm.url}"] }
   - name: tell
     exec: { command: [curl, "${secrets.hook}"] }

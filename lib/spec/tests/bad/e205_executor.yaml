@@ -6,7 +6,7 @@ tasks:
     timeout: 3s
   - name: two
     exec: { command: ["x"] }
-    docker: { image: "y" }
+    container: { image: "y" }
   - name: misspelt
     dokcer: { image: "y" }
   - name: unknown

@@ -11,6 +11,6 @@ tasks:
         - SELECT count(*) AS remaining FROM orders
   - name: report
     after: [prune]
-    docker: { image: "postgres:17", command: [psql, -f, report.sql] }
+    container: { image: "postgres:17", command: [psql, -f, report.sql] }
     connections: { crm: PG }
     env: { PGDATABASE: archive }

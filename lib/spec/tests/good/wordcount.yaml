@@ -16,7 +16,7 @@ tasks:
   - name: count
     after: [split]
     for_each: "${tasks.split.outputs.parts}"
-    docker: { image: "counter:3", command: ["count", "${tasks.split.outputs.parts[index]}"] }
+    container: { image: "counter:3", command: ["count", "${tasks.split.outputs.parts[index]}"] }
     resources: { cpu: "1", memory: 512Mi, memory_max: 1Gi }
     retry: { max_attempts: 3, backoff: { initial: 10s, factor: 1.5, max: 5m } }
     timeout: 30m

@@ -34,7 +34,8 @@ impl RuntimeOptions {
 /// How a task is asked to stop, whatever the reason for the stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StopOptions {
-    pub signal: StopSignal,
+    /// `None` uses the `STOPSIGNAL` of the task's image, or else SIGTERM.
+    pub signal: Option<StopSignal>,
     pub scope: StopScope,
 }
 
@@ -43,17 +44,16 @@ canonical!(StopOptions { 1: signal, 2: scope });
 impl StopOptions {
     /// Returns an error message if the executor does not support these options.
     pub fn validation_error_for(self, kind: ExecutorKind) -> Option<String> {
-        let is_supported = matches!(kind, ExecutorKind::Exec | ExecutorKind::Docker);
+        let is_supported = matches!(kind, ExecutorKind::Exec | ExecutorKind::Container);
         (!is_supported && self != StopOptions::default()).then(|| {
-            "only `exec` and `docker` tasks support `stop_signal` and `stop_scope`; remove them".to_owned()
+            "only `exec` and `container` tasks support `stop_signal` and `stop_scope`; remove them".to_owned()
         })
     }
 }
 
 /// The signal that asks a task to stop.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopSignal {
-    #[default]
     Term,
     Int,
     Hup,
@@ -175,31 +175,33 @@ pub const PORTS_MAX: usize = 32;
 /// Container options that override or extend the image.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Container {
-    /// Overrides the image's entrypoint unless empty.
-    pub entrypoint: Vec<String>,
-    /// The container's working directory. Defaults to the image's, or else to the task's directory.
+    /// Overrides the image's entrypoint. An empty list clears it.
+    pub entrypoint: Option<Vec<String>>,
+    /// The container's working directory. Defaults to the image's.
     pub work_dir: Option<String>,
     /// Paths to mount as tmpfs. Their contents count toward the task's memory.
     pub tmpfs: Vec<String>,
-    /// The size of `/dev/shm` in bytes. `None` uses the engine's default.
+    /// The size of `/dev/shm` in bytes. `None` uses Docker's default.
     pub shared_memory: Option<u64>,
-    /// Whether the container's root file system is writable.
-    pub writable: bool,
     /// Ports to publish on the node.
     pub ports: Vec<Port>,
     /// The name of the tenant's secret that holds the credentials for the image's registry.
     pub pull_secret: Option<String>,
 }
 
-canonical!(Container {
-    1: entrypoint,
-    2: work_dir,
-    3: tmpfs,
-    4: shared_memory,
-    5: writable,
-    6: ports,
-    7: pull_secret,
-});
+canonical!(Container { 1: entrypoint, 2: work_dir, 3: tmpfs, 4: shared_memory, 6: ports, 7: pull_secret });
+
+impl Container {
+    /// Converts `[""]`, with which Docker clears an image's entrypoint, to an empty list.
+    pub fn normalize_entrypoint(words: Vec<String>) -> Vec<String> {
+        if words == [""] { Vec::new() } else { words }
+    }
+
+    /// Returns an error message if `path` is not a valid working directory.
+    pub fn work_dir_error(path: &str) -> Option<&'static str> {
+        if path == "/" { None } else { VolumeMount::path_error(path) }
+    }
+}
 
 /// A port on which a container listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -223,7 +225,7 @@ const NAME_BYTES_MAX: usize = 255;
 /// A file to create before the task starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskFile {
-    /// The file's path, relative to the working directory.
+    /// The file's path, relative to the working directory. In a container, it can also be absolute.
     pub path: String,
     pub executable: bool,
     pub content: FileContent,
@@ -267,17 +269,25 @@ impl TaskFile {
         }
     }
 
-    /// Returns an error message if `path` is invalid.
-    pub fn path_error(path: &str) -> Option<&'static str> {
+    /// Returns an error message if a task of this kind cannot have a file at `path`.
+    pub fn path_error(path: &str, kind: ExecutorKind) -> Option<&'static str> {
         if path.len() > FILE_PATH_BYTES_MAX || path.split('/').any(|name| name.len() > NAME_BYTES_MAX) {
-            Some("is too long")
-        } else if path.starts_with('/') {
-            Some("is absolute: use a path relative to the task's working directory")
-        } else if path.split('/').any(|part| matches!(part, "" | "." | "..") || part.contains('\0')) {
-            Some("is not a normalized path such as conf/app.ini")
-        } else {
-            None
+            return Some("is too long");
         }
+        if path.starts_with('/') && kind != ExecutorKind::Container {
+            return Some("is absolute: use a path relative to the task's working directory");
+        }
+
+        let relative = path.strip_prefix('/').unwrap_or(path);
+        if relative.split('/').any(|part| matches!(part, "" | "." | "..") || part.contains('\0')) {
+            return Some("is not a normalized path such as conf/app.ini");
+        }
+
+        let mut reserved = SYSTEM_DIRS.into_iter().chain([BERTH_DIR]);
+        if reserved.any(|dir| is_within(path, dir) || is_within(dir, path)) {
+            return Some("is reserved for the system");
+        }
+        None
     }
 
     /// Returns an error message if the files conflict with each other or with the executor.
@@ -287,10 +297,13 @@ impl TaskFile {
             return Some(format!("`{}` is listed twice", duplicate.path));
         }
         for TaskFile { path, content, .. } in files {
+            if let Some(error) = TaskFile::path_error(path, kind) {
+                return Some(format!("the path `{path:.64}` {error}"));
+            }
             if let Some((end, _)) = path.match_indices('/').find(|(end, _)| paths.contains(&path[..*end])) {
                 return Some(format!("`{path}` cannot be inside the file `{}`", &path[..end]));
             }
-            if kind == ExecutorKind::Docker && matches!(content, FileContent::Download { .. }) {
+            if kind == ExecutorKind::Container && matches!(content, FileContent::Download { .. }) {
                 return Some(format!(
                     "cannot download `{path}` for a container: add it to the image, or have an \
                      upstream `exec` task save it in `${{run.dir}}`"
@@ -312,6 +325,13 @@ pub const VOLUMES_MAX: usize = 32;
 pub const VOLUME_PATH_BYTES_MAX: usize = 1_024;
 /// System directories that a volume must not shadow.
 const SYSTEM_DIRS: [&str; 3] = ["/dev", "/proc", "/sys"];
+/// The directory in which a container finds Berth's own files.
+const BERTH_DIR: &str = "/run/berth";
+
+/// Returns true if `path` is `dir` or lies below it. Both must be normalized.
+fn is_within(path: &str, dir: &str) -> bool {
+    path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
 
 /// A mount of a tenant volume. The volume is created on first use.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -360,10 +380,7 @@ impl VolumeMount {
             Some("is not an absolute directory path such as /data")
         } else if parts.any(|part| matches!(part, "" | "." | "..") || part.contains('\0')) {
             Some("is not a normalized path such as /data/orders")
-        } else if SYSTEM_DIRS
-            .iter()
-            .any(|dir| path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')))
-        {
+        } else if SYSTEM_DIRS.iter().any(|dir| is_within(path, dir)) {
             Some("is reserved for the system")
         } else {
             None
@@ -422,9 +439,20 @@ mod tests {
         assert!(diagnostic(&["a", "b", "a"], ExecutorKind::Exec, false).unwrap().contains("twice"));
         let below = diagnostic(&["a/b/c", "a-b", "a/b"], ExecutorKind::Exec, false).unwrap();
         assert_eq!(below, "`a/b/c` cannot be inside the file `a/b`");
-        assert_eq!(diagnostic(&["a"], ExecutorKind::Docker, false), None);
-        assert!(diagnostic(&["a"], ExecutorKind::Docker, true).unwrap().contains("image"));
-        assert!(TaskFile::path_error(&format!("a/{}", "n".repeat(256))).is_some());
+        assert_eq!(diagnostic(&["a"], ExecutorKind::Container, false), None);
+        assert!(diagnostic(&["a"], ExecutorKind::Container, true).unwrap().contains("image"));
+        assert!(TaskFile::path_error(&format!("a/{}", "n".repeat(256)), ExecutorKind::Exec).is_some());
+    }
+
+    #[test]
+    fn only_containers_have_files_at_absolute_paths() {
+        for good in ["/etc/nginx/conf.d/site.conf", "/a", "/run/berth2", "/device"] {
+            assert_eq!(TaskFile::path_error(good, ExecutorKind::Container), None, "{good}");
+            assert!(TaskFile::path_error(good, ExecutorKind::Exec).is_some(), "{good}");
+        }
+        for bad in ["/", "//a", "/a/", "/a/../b", "/proc/1", "/sys", "/dev/null", "/run", "/run/berth/x"] {
+            assert!(TaskFile::path_error(bad, ExecutorKind::Container).is_some(), "{bad}");
+        }
     }
 
     #[test]

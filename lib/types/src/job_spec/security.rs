@@ -99,14 +99,10 @@ impl SecurityOptions {
 
     /// Returns an error message if the options are invalid for this executor.
     pub fn validation_error_for(&self, kind: ExecutorKind) -> Option<String> {
-        let text = match kind {
-            ExecutorKind::Docker if !self.capabilities.is_empty() && self.user != Some(0) => {
-                "`capabilities` requires the container to run as root: add `user: 0`"
-            }
-            ExecutorKind::Exec if self.privileged => "`privileged` applies only to containers",
-            _ => return self.validation_error(),
-        };
-        Some(text.to_owned())
+        if kind == ExecutorKind::Exec && self.privileged {
+            return Some("`privileged` applies only to containers".to_owned());
+        }
+        self.validation_error()
     }
 
     /// Returns the permissions that these options require.

@@ -19,11 +19,11 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
     let templates = |texts: Vec<String>, field| convert_each(texts, field, |text| parse_template(&text, ""));
     Ok(match program {
         v1::task_spec::Program::Exec(exec) => {
-            ProgramSpec::Exec { command: templates(exec.command, "exec.command")?, image: exec.image }
+            ProgramSpec::Exec { command: templates(exec.command, "exec.command")? }
         }
-        v1::task_spec::Program::Docker(docker) => ProgramSpec::Docker {
-            image: parse_template(&docker.image, "docker.image")?,
-            command: templates(docker.command, "docker.command")?,
+        v1::task_spec::Program::Container(container) => ProgramSpec::Container {
+            image: parse_template(&container.image, "container.image")?,
+            command: templates(container.command, "container.command")?,
         },
         v1::task_spec::Program::Python(python) => ProgramSpec::Python {
             python: Python {
@@ -125,16 +125,18 @@ pub(super) fn settings_to_proto(settings: &[(String, Template)]) -> Vec<v1::EnvT
     settings.iter().map(setting).collect()
 }
 
-pub(super) fn container_from_proto(docker: &v1::DockerProgram) -> Result<Container, Error> {
+pub(super) fn container_from_proto(container: &v1::ContainerProgram) -> Result<Container, Error> {
     let port = |number: u32, field: &str| narrow(number, u16::MAX.into(), field);
     Ok(Container {
-        pull_secret: docker.pull_secret.clone(),
-        entrypoint: docker.entrypoint.clone(),
-        work_dir: Some(docker.work_dir.clone()).filter(|dir| !dir.is_empty()),
-        tmpfs: docker.tmpfs.clone(),
-        shared_memory: docker.shared_memory_bytes,
-        writable: docker.writable,
-        ports: convert_each(docker.ports.clone(), "ports", |published| {
+        pull_secret: container.pull_secret.clone(),
+        entrypoint: match container.entrypoint.as_slice() {
+            [] => None,
+            words => Some(Container::normalize_entrypoint(words.to_vec())),
+        },
+        work_dir: Some(container.work_dir.clone()).filter(|dir| !dir.is_empty()),
+        tmpfs: container.tmpfs.clone(),
+        shared_memory: container.shared_memory_bytes,
+        ports: convert_each(container.ports.clone(), "ports", |published| {
             Ok(Port {
                 name: published.name,
                 container: port(published.container, "container")?,
@@ -151,25 +153,28 @@ fn port_to_proto(port: &Port) -> v1::Port {
 }
 
 pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
-    let Container { entrypoint, work_dir, tmpfs, shared_memory, writable, ports, pull_secret } =
-        &task.container;
+    let Container { entrypoint, work_dir, tmpfs, shared_memory, ports, pull_secret } = &task.container;
     let to_strings = |command: &[Template]| command.iter().map(Template::to_string).collect();
     match &task.program {
-        ProgramSpec::Exec { command, image } => v1::task_spec::Program::Exec(v1::ExecProgram {
-            command: to_strings(command),
-            image: image.clone(),
-        }),
-        ProgramSpec::Docker { image, command } => v1::task_spec::Program::Docker(v1::DockerProgram {
-            image: image.to_string(),
-            command: to_strings(command),
-            entrypoint: entrypoint.clone(),
-            work_dir: work_dir.clone().unwrap_or_default(),
-            tmpfs: tmpfs.clone(),
-            shared_memory_bytes: *shared_memory,
-            writable: *writable,
-            ports: ports.iter().map(port_to_proto).collect(),
-            pull_secret: pull_secret.clone(),
-        }),
+        ProgramSpec::Exec { command } => {
+            v1::task_spec::Program::Exec(v1::ExecProgram { command: to_strings(command) })
+        }
+        ProgramSpec::Container { image, command } => {
+            v1::task_spec::Program::Container(v1::ContainerProgram {
+                image: image.to_string(),
+                command: to_strings(command),
+                entrypoint: match entrypoint.as_deref() {
+                    None => Vec::new(),
+                    Some([]) => vec![String::new()],
+                    Some(words) => words.to_vec(),
+                },
+                work_dir: work_dir.clone().unwrap_or_default(),
+                tmpfs: tmpfs.clone(),
+                shared_memory_bytes: *shared_memory,
+                ports: ports.iter().map(port_to_proto).collect(),
+                pull_secret: pull_secret.clone(),
+            })
+        }
         ProgramSpec::Python { python, args } => v1::task_spec::Program::Python(v1::PythonProgram {
             entry: Some(match python.entry.clone() {
                 PythonEntry::Script(path) => Entry::Script(path),

@@ -17,8 +17,8 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
     let flow = flow_from_proto(&task)?;
     let program = required(task.program, "program")?;
     let container = match &program {
-        v1::task_spec::Program::Docker(docker) => {
-            program::container_from_proto(docker).map_err(|error| error.in_field("docker"))?
+        v1::task_spec::Program::Container(container) => {
+            program::container_from_proto(container).map_err(|error| error.in_field("container"))?
         }
         v1::task_spec::Program::Exec(_)
         | v1::task_spec::Program::Fake(_)
@@ -66,8 +66,7 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
                     &StopSignal::ALL,
                     StopSignal::as_str,
                     "stop_signal",
-                )?
-                .unwrap_or_default(),
+                )?,
                 scope: parse_keyword(&task.stop_scope, &StopScope::ALL, StopScope::as_str, "stop_scope")?
                     .unwrap_or_default(),
             },
@@ -164,7 +163,7 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         }),
         timeout_ms: task.runtime.timeout.map(|Millis(duration)| duration),
         stop_grace_ms: task.runtime.stop_grace.0,
-        stop_signal: keyword(task.runtime.stop.signal, StopSignal::as_str),
+        stop_signal: task.runtime.stop.signal.map_or("", StopSignal::as_str).to_owned(),
         share_sandbox: task.runtime.share_sandbox,
         stop_scope: keyword(task.runtime.stop.scope, StopScope::as_str),
         network: task.runtime.network.map(|network| network.as_str().to_owned()).unwrap_or_default(),

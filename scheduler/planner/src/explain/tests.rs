@@ -19,8 +19,8 @@ fn cpu(milli: u64, task: TaskSpec) -> TaskSpec {
     TaskSpec { resources: [("cpu".into(), milli)].into(), ..task }
 }
 
-fn docker(task: TaskSpec) -> TaskSpec {
-    let program = ProgramSpec::Docker { image: Template::literal("i"), command: vec![] };
+fn container(task: TaskSpec) -> TaskSpec {
+    let program = ProgramSpec::Container { image: Template::literal("i"), command: vec![] };
     TaskSpec { program, ..task }
 }
 
@@ -32,12 +32,12 @@ fn add(cluster: &mut Cluster, registration: Registration) {
     cluster.execute(Command::RegisterNode(registration));
 }
 
-fn add_docker(cluster: &mut Cluster, name: &str, ready: bool) {
+fn add_container(cluster: &mut Cluster, name: &str, ready: bool) {
     let mut node = test_node(name);
     let detail = if ready { "docker 27" } else { "connection timed out" }.into();
     node.facts
         .executors
-        .insert(ExecutorKind::Docker, ExecutorStatus { ready, detail, ..ExecutorStatus::default() });
+        .insert(ExecutorKind::Container, ExecutorStatus { ready, detail, ..ExecutorStatus::default() });
     add(cluster, node);
 }
 
@@ -97,20 +97,20 @@ fn c19_quota_reason_shows_usage_and_limit() {
 #[test]
 fn p6_groups_nodes_by_blocker() {
     let mut cluster = Cluster::new();
-    let run = cluster.run(test_job("j", vec![docker(cpu(500, test_task("a", &[])))]));
+    let run = cluster.run(test_job("j", vec![container(cpu(500, test_task("a", &[])))]));
     insta::assert_snapshot!(wait_reason(&cluster, run, 0), @"placement: the cluster has no nodes");
     cluster.node("n1");
     lose(&mut cluster, "n1");
     cluster.node("n2");
-    add_docker(&mut cluster, "n3", true);
+    add_container(&mut cluster, "n3", true);
     occupy(&mut cluster, "n3", 3800);
     insta::assert_snapshot!(
         wait_reason(&cluster, run, 0),
-        @"placement: 3 nodes: 1 lost, 1 lacks docker, 1 has 200m cpu free (500m requested)"
+        @"placement: 3 nodes: 1 lost, 1 lacks container, 1 has 200m cpu free (500m requested)"
     );
-    add_docker(&mut cluster, "n4", true);
+    add_container(&mut cluster, "n4", true);
     occupy(&mut cluster, "n4", 3600);
-    add_docker(&mut cluster, "n5", false);
+    add_container(&mut cluster, "n5", false);
     cluster.node("n6");
     cluster.execute(Command::CordonNode { node: "n6".into() });
     assert!(wait_reason(&cluster, run, 0).contains("1 lost, 1 cordoned, "));
@@ -120,9 +120,9 @@ fn p6_groups_nodes_by_blocker() {
     });
     insta::assert_snapshot!(
         wait_reason(&cluster, run, 0),
-        @"placement: 6 nodes: 1 lost, 1 draining, 1 lacks docker, 1 cannot use docker now (connection timed out), 2 have at most 400m cpu free (500m requested)"
+        @"placement: 6 nodes: 1 lost, 1 draining, 1 lacks container, 1 cannot use container now (connection timed out), 2 have at most 400m cpu free (500m requested)"
     );
-    add_docker(&mut cluster, "n7", true);
+    add_container(&mut cluster, "n7", true);
     insta::assert_snapshot!(
         wait_reason(&cluster, run, 0),
         @"placement: node n7 has capacity; waiting for a placement pass"
@@ -431,7 +431,7 @@ fn detects_unschedulable_tasks_before_submission() {
         hungry,
         cpu(64_000, test_task("wide", &[])),
         graphic,
-        docker(test_task("boxed", &[])),
+        container(test_task("boxed", &[])),
     ];
     for task in &mut tasks {
         task.resources.entry("memory".into()).or_insert(1 << 20);
@@ -445,7 +445,7 @@ fn detects_unschedulable_tasks_before_submission() {
     task hungry never fits: it requests 1Gi memory, but tenant acme is limited to 512Mi
     task wide never fits: it requests 64 cpu, but the largest node has 4
     task graphic never fits: it requests 2 gpu, but no node has any
-    task boxed never fits: no node has the docker executor
+    task boxed never fits: no node has the container executor
     ");
 }
 

@@ -328,7 +328,7 @@ impl<'a> ServiceSnapshot<'a> {
                 ));
             }
         }
-        if let ProgramSpec::Docker { image, .. } = &self.task.program
+        if let ProgramSpec::Container { image, .. } = &self.task.program
             && !image.to_string().contains('@')
         {
             warnings.push(format!(

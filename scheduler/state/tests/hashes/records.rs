@@ -468,7 +468,7 @@ pub(crate) fn a_tenant() -> Tenant {
 fn a_class() -> RequestClass {
     RequestClass {
         resources: amounts(),
-        executor: ExecutorKind::Docker,
+        executor: ExecutorKind::Container,
         uses_run_dir: true,
         constraints: Vec::new(),
         burst: 7,

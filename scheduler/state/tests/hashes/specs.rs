@@ -43,14 +43,11 @@ pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add("job-spec limits", &limited);
     let length_of = Count::LengthOf { task: 1, key: "parts".into() };
     hashes.add_all("count", &[Count::Single, Count::Fixed(7), length_of, Count::Each(vec!["de".into()])]);
-    hashes.add(
-        "program exec",
-        &ProgramSpec::Exec { command: vec![template("sleep"), template("1")], image: None },
-    );
-    hashes.add("program docker", &docker());
+    hashes.add("program exec", &ProgramSpec::Exec { command: vec![template("sleep"), template("1")] });
+    hashes.add("program container", &container());
     hashes.add("program fake", &ProgramSpec::Fake(a_fake()));
     hashes.add("fake", &a_fake());
-    hashes.add_all("executor", &[ExecutorKind::Exec, ExecutorKind::Docker, ExecutorKind::Fake]);
+    hashes.add_all("executor", &[ExecutorKind::Exec, ExecutorKind::Container, ExecutorKind::Fake]);
     hashes.add_all("join", &[JoinPolicy::SameRun, JoinPolicy::Latest, JoinPolicy::Window]);
     hashes.add("param", &a_param());
     let kinds = [ParamKind::Text, ParamKind::Integer, ParamKind::Bool, ParamKind::Date];
@@ -163,7 +160,7 @@ fn a_task(name: &str) -> TaskSpec {
         after: vec![0, 1],
         trigger: Trigger::AllSuccess,
         count: Count::Fixed(8),
-        program: docker(),
+        program: container(),
         resources: [("cpu".into(), 500), ("memory".into(), 256 << 20)].into(),
         memory_max: Some(1 << 30),
         env: vec![("HOME".into(), template("/tmp")), ("RUN".into(), template("${run.id}"))],
@@ -192,8 +189,8 @@ fn a_task(name: &str) -> TaskSpec {
     }
 }
 
-fn docker() -> ProgramSpec {
-    ProgramSpec::Docker { image: template("cleaner:3"), command: vec![template("clean"), template("all")] }
+fn container() -> ProgramSpec {
+    ProgramSpec::Container { image: template("cleaner:3"), command: vec![template("clean"), template("all")] }
 }
 
 fn a_fake() -> FakeProgram {

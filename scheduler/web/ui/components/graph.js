@@ -14,7 +14,7 @@ const CLOCK = "M8 2a6 6 0 1 0 .1 0M8 5v3l2 2";
 const ICONS = {
   approval: "M6 2a2.5 2.5 0 1 0 .1 0M1 14c0-5 6-6 8-4M10 12l2 2 3-4",
   delay: CLOCK,
-  docker: "M8 1l6 3v8l-6 3-6-3V4zM2 4l6 3 6-3M8 7v8",
+  container: "M8 1l6 3v8l-6 3-6-3V4zM2 4l6 3 6-3M8 7v8",
   exec: "M2 4l4 4-4 4M8 13h6",
   group: "M6 3l5 5-5 5",
   job: "M4 2l10 6-10 6z",

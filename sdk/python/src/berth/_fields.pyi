@@ -48,7 +48,7 @@ class SharedFields(GroupFields, total=False):
     semaphores: str | Mapping[str, int] | Sequence[str]
     exec: Table
     python: Table
-    docker: Table
+    container: Table
     resources: Table
     env: Table
     connections: str | Table | Sequence[str]

@@ -94,7 +94,7 @@ async fn requests(client: &Client, duration: Duration) -> Result<Distribution> {
 
 fn job_spec(name: &str, extra: &str) -> Result<JobSpec> {
     let text = format!(
-        "apiVersion: berth/v1\nkind: Job\nname: {name}\n{extra}tasks:\n  - name: only\n    docker: {{ image: none }}\n"
+        "apiVersion: berth/v1\nkind: Job\nname: {name}\n{extra}tasks:\n  - name: only\n    container: {{ image: none }}\n"
     );
     Ok(berth_client::parse_spec(name, &text)?)
 }

@@ -18,15 +18,15 @@ kind: Job
 name: script
 tasks:
   - name: say
-    docker: { image: "berth-test:local", command: [sh, "${spec.dir}/say.sh"] }
+    container: { image: "berth-test:local", command: [sh, "${spec.dir}/say.sh"] }
     resources: { cpu: 100m, memory: 32Mi }
   - name: save
-    docker: { image: "berth-test:local", command: [sh, -c, 'echo one > f; echo two > /tmp/f; printf "k<f\nk</tmp/f" > $BERTH_OUTPUT'] }
+    container: { image: "berth-test:local", command: [sh, -c, 'echo one > f; echo two > /tmp/f; printf "k<f\nk</tmp/f" > $BERTH_OUTPUT'] }
     resources: { cpu: 100m, memory: 32Mi }
   - name: load
     after: [save]
     files: { first: { output: "tasks.save.outputs.k[0]" }, all: { outputs: tasks.save.outputs.k } }
-    docker: { image: "berth-test:local", work_dir: /tmp, command: [sh, -c, 'grep one first && grep two all/*'] }
+    container: { image: "berth-test:local", work_dir: /tmp, command: [sh, -c, 'grep one first && grep two all/*'] }
     resources: { cpu: 100m, memory: 32Mi }
 "#;
 
@@ -38,7 +38,7 @@ pub(crate) async fn wait_for_engine(cluster: &Cluster, is_ready: bool) -> Result
         let executors = node.facts.map(|facts| facts.executors).unwrap_or_default();
         Ok(executors
             .iter()
-            .any(|executor| executor.kind() == ExecutorKind::Docker && executor.ready == is_ready)
+            .any(|executor| executor.kind() == ExecutorKind::Container && executor.ready == is_ready)
             .then_some(()))
     })
     .await

@@ -300,7 +300,7 @@ impl Cluster {
         command.env("BERTH_AGENT_CGROUP", &agent.cgroup).env("BERTH_AGENT_EXECUTORS", "exec");
         command.envs(agent.join.iter().map(|join| ("BERTH_AGENT_JOIN", join)));
         if let Some(socket) = &agent.docker {
-            command.env("BERTH_AGENT_EXECUTORS", "exec,docker").env("BERTH_AGENT_DOCKER_SOCKET", socket);
+            command.env("BERTH_AGENT_EXECUTORS", "exec,container").env("BERTH_AGENT_DOCKER_SOCKET", socket);
             command.env("BERTH_POLICY_IMAGES", r#"[{ name = "berth-*" }]"#);
         }
         command.envs(self.daemon_env.iter().copied());

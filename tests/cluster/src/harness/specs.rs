@@ -32,7 +32,7 @@ pub(crate) fn every_without_gaps(interval: Millis) -> Schedule {
 pub(crate) fn container(name: &str) -> Result<JobSpec> {
     let text = format!(
         "apiVersion: berth/v1\nkind: Job\nname: {name}\ntenant: default\ntasks:\n  - name: work\n    \
-         docker: {{ image: \"berth-any:1\" }}\n    resources: {{ cpu: 100m, memory: 16Mi }}\n"
+         container: {{ image: \"berth-any:1\" }}\n    resources: {{ cpu: 100m, memory: 16Mi }}\n"
     );
     Ok(berth_client::parse_spec(name, &text)?)
 }

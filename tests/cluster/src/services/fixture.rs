@@ -122,7 +122,7 @@ impl Tenant {
             "resources": { "cpu": "100m", "memory": "32Mi", "memory_max": "1Gi" },
         });
         match &self.image {
-            Some(image) => task["docker"] = json!({ "image": image, "command": ["sh", "-c", script] }),
+            Some(image) => task["container"] = json!({ "image": image, "command": ["sh", "-c", script] }),
             None => task["exec"] = json!({ "command": ["sh", "-c", script] }),
         }
         task

@@ -17,7 +17,7 @@ use crate::harness::waiting::until;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const EXEC: &str = r#"exec: { command: ["${spec.dir}/checked"] }"#;
-const DOCKER: &str = r#"docker: { image: "berth-test:local", command: ["${spec.dir}/checked"] }"#;
+const DOCKER: &str = r#"container: { image: "berth-test:local", command: ["${spec.dir}/checked"] }"#;
 
 /// The name of a service, its check, and the reason when the check fails.
 const CHECKS: [(&str, &str, &str); 5] = [

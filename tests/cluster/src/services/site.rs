@@ -64,7 +64,7 @@ impl Site {
         ];
         if let Ok(host) = env::var(DOCKER_HOST) {
             self.hosts.daemon_env.extend([
-                ("BERTH_AGENT_EXECUTORS", "exec,docker".into()),
+                ("BERTH_AGENT_EXECUTORS", "exec,container".into()),
                 ("BERTH_AGENT_DOCKER_SOCKET", host.trim_start_matches("unix://").into()),
                 ("BERTH_POLICY_IMAGES", r#"[{ name = "berth-*" }]"#.into()),
             ]);

@@ -88,7 +88,7 @@ impl World {
             node.facts.capacity.insert(resource.to_owned(), amount.min(CAPACITY_MAX));
         }
         let ready = node.facts.executors[&ExecutorKind::Fake].clone();
-        let kinds = [ExecutorKind::Exec, ExecutorKind::Docker, ExecutorKind::Transfer];
+        let kinds = [ExecutorKind::Exec, ExecutorKind::Container, ExecutorKind::Transfer];
         node.facts.executors.extend(kinds.map(|kind| (kind, ready.clone())));
         self.cluster.execute(Command::RegisterNode(node));
     }

@@ -193,8 +193,7 @@ fn task(job: &mut Value, name: &str) -> Result<Value, String> {
             take_if_equal(job, "/container/network", "bridge");
             let entrypoint = has_shell.then(|| [words.remove(0)]);
             let command = (!words.is_empty()).then_some(words);
-            task["docker"] =
-                json!({ "image": image, "entrypoint": entrypoint, "command": command, "writable": true });
+            task["container"] = json!({ "image": image, "entrypoint": entrypoint, "command": command });
         }
         None if has_program => task["exec"] = json!({ "command": words }),
         None => return Err("the job has neither a `command` nor a `container`".to_owned()),

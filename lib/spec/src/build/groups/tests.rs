@@ -118,7 +118,7 @@ fn rejects_invalid_control_flow() {
         ("after: [g], env: { X: '${tasks.g.outputs.k}' }, F", "use `tasks.g.NAME`"),
         ("env: { X: '${run.failed_tasks}' }, F", "only in `on_failure` and `finally`"),
         ("share_sandbox: true, F", "requires `count`"),
-        ("count: 2, share_sandbox: true, docker: { image: a }", "only to `exec` and `python`"),
+        ("count: 2, share_sandbox: true, container: { image: a }", "only to `exec` and `python`"),
         ("count: 2, share_sandbox: true, python: { code: a, preload: [b] }", "with `preload`"),
         ("count: 2, share_sandbox: true, env: { X: '${secrets.x}' }, F", "with secrets"),
         ("count: 2, share_sandbox: true, tasks: [{ name: c, F }]", "a group cannot have `share_sandbox`"),

@@ -24,12 +24,9 @@ const CONDITION_SETTINGS: [(&str, Bounds); 5] = [
 
 pub(super) fn check(program: &ProgramSpec, container: &Container) -> Checked {
     match program {
-        ProgramSpec::Exec { command, image } => {
-            ensure("exec.command", !command.is_empty(), "must not be empty")?;
-            image.iter().try_for_each(|image| valid_name("exec.image", image, NameKind::Object))
-        }
-        ProgramSpec::Docker { image, command: _ } => {
-            ensure("docker.image", !image.is_empty(), "must not be empty")?;
+        ProgramSpec::Exec { command } => ensure("exec.command", !command.is_empty(), "must not be empty"),
+        ProgramSpec::Container { image, command: _ } => {
+            ensure("container.image", !image.is_empty(), "must not be empty")?;
             check_container(container)
         }
         ProgramSpec::Fake(FakeProgram { runs_for, fail_first, exit_code, output }) => {
@@ -49,22 +46,32 @@ pub(super) fn check(program: &ProgramSpec, container: &Container) -> Checked {
 }
 
 fn check_container(container: &Container) -> Checked {
-    let Container { entrypoint, work_dir, tmpfs, shared_memory, writable: _, ports, pull_secret } = container;
-    let mount_path = |field, path: &String| no_error(field, VolumeMount::path_error(path));
-    at_most("docker.entrypoint", entrypoint.len(), PORTS_MAX)?;
-    ensure("docker.entrypoint", entrypoint.iter().all(|text| !text.contains('\0')), "contains a NUL byte")?;
-    work_dir.iter().try_for_each(|path| mount_path("docker.work_dir", path))?;
-    at_most("docker.tmpfs", tmpfs.len(), PORTS_MAX)?;
-    tmpfs.iter().try_for_each(|path| mount_path("docker.tmpfs", path))?;
-    in_range("docker.shared_memory", *shared_memory, limits::BYTES)?;
-    ensure("docker.pull_secret", pull_secret.as_deref().is_none_or(is_secret_name), "is not a secret name")?;
-    at_most("docker.ports", ports.len(), PORTS_MAX)?;
+    let Container { entrypoint, work_dir, tmpfs, shared_memory, ports, pull_secret } = container;
+    let entrypoint = entrypoint.as_deref().unwrap_or_default();
+    let has_program = entrypoint.first().is_none_or(|program| !program.is_empty());
+    ensure("container.entrypoint", has_program, "must not start with an empty string")?;
+    at_most("container.entrypoint", entrypoint.len(), PORTS_MAX)?;
+    ensure(
+        "container.entrypoint",
+        entrypoint.iter().all(|text| !text.contains('\0')),
+        "contains a NUL byte",
+    )?;
+    no_error("container.work_dir", work_dir.as_deref().and_then(Container::work_dir_error))?;
+    at_most("container.tmpfs", tmpfs.len(), PORTS_MAX)?;
+    tmpfs.iter().try_for_each(|path| no_error("container.tmpfs", VolumeMount::path_error(path)))?;
+    in_range("container.shared_memory", *shared_memory, limits::BYTES)?;
+    ensure(
+        "container.pull_secret",
+        pull_secret.as_deref().is_none_or(is_secret_name),
+        "is not a secret name",
+    )?;
+    at_most("container.ports", ports.len(), PORTS_MAX)?;
     for Port { name, container, node, udp: _ } in ports {
-        valid_name("docker.ports", name, NameKind::Object)?;
-        in_range("docker.ports", Some(*container), limits::PORT)?;
-        in_range("docker.ports", *node, limits::PORT)?;
+        valid_name("container.ports", name, NameKind::Object)?;
+        in_range("container.ports", Some(*container), limits::PORT)?;
+        in_range("container.ports", *node, limits::PORT)?;
     }
-    distinct("docker.ports", ports.iter().map(|port| &port.name))
+    distinct("container.ports", ports.iter().map(|port| &port.name))
 }
 
 fn check_transfer(transfer: &Transfer) -> Checked {

@@ -52,10 +52,10 @@ fn check_process(task: &TaskSpec, service: &ServiceTask) -> Checked {
         task.program,
         ProgramSpec::Exec { .. }
             | ProgramSpec::Python { .. }
-            | ProgramSpec::Docker { .. }
+            | ProgramSpec::Container { .. }
             | ProgramSpec::Fake(_)
     );
-    ensure("", is_process, "a service must use `exec`, `python` or `docker`")?;
+    ensure("", is_process, "a service must use `exec`, `python` or `container`")?;
     let batch_fields = [
         ("role", task.role != TaskRole::Main),
         ("retry", task.retry != Retry::default()),
@@ -129,7 +129,7 @@ fn check_ports(task: &TaskSpec, ports: &[ServicePort]) -> Checked {
     distinct("ports", &variables)?;
     distinct("ports", ports.iter().map(|port| port.port))?;
     ensure(
-        "docker.ports",
+        "container.ports",
         task.container.ports.is_empty(),
         "cannot be used in a service; use its own `ports`",
     )?;

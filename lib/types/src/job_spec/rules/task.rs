@@ -151,8 +151,8 @@ fn check_templates(task: &TaskSpec, params: &[Param]) -> Checked {
 fn check_splats(task: &TaskSpec) -> Checked {
     let splats = |template: &Template| template.variables().filter(|variable| variable.is_splat()).count();
     let arguments = match &task.program {
-        ProgramSpec::Exec { command, .. } => command.get(1..).unwrap_or_default(),
-        ProgramSpec::Docker { command, .. } => command,
+        ProgramSpec::Exec { command } => command.get(1..).unwrap_or_default(),
+        ProgramSpec::Container { command, .. } => command,
         ProgramSpec::Python { args, .. } => args,
         _ => &[],
     };
@@ -281,8 +281,7 @@ fn check_volumes(volumes: &[VolumeMount]) -> Checked {
 
 fn check_files(files: &[TaskFile]) -> Checked {
     at_most("files", files.len(), FILES_MAX)?;
-    for TaskFile { path, executable, content } in files {
-        no_error("files", TaskFile::path_error(path).map(|error| format!("a path {error}")))?;
+    for TaskFile { path: _, executable, content } in files {
         if let FileContent::Output { reference, directory } = content {
             let expected = "an output must be `tasks.NAME.outputs.KEY` or `task.value`";
             ensure("files", reference.output_reference().is_some(), expected)?;

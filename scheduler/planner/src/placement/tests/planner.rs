@@ -126,7 +126,7 @@ fn placement_stops_at_tenant_limit() {
 fn missing_executor_does_not_block_other_tasks() {
     let mut leader = TestLeader::new();
     leader.node(test_node("n1"));
-    let program = ProgramSpec::Exec { command: vec![Template::literal("true")], image: None };
+    let program = ProgramSpec::Exec { command: vec![Template::literal("true")] };
     leader.run(test_job("j", vec![TaskSpec { program, ..test_task("a", &[]) }, test_task("b", &[])]));
     assert_eq!(leader.pass(100), ["n1"]);
     let mut node = test_node("n2");

@@ -159,7 +159,7 @@ fn placement_respects_capacity_and_executors() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
     let big = TaskSpec { resources: [("cpu".into(), 3000)].into(), ..test_task("a", &[]) };
-    let exec = ProgramSpec::Exec { command: vec![Template::literal("/bin/true")], image: None };
+    let exec = ProgramSpec::Exec { command: vec![Template::literal("/bin/true")] };
     let run = cluster.run(test_job(
         "j",
         vec![

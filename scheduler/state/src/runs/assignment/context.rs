@@ -210,6 +210,7 @@ impl<'a> LaunchContext<'a> {
             resources: self.named_resources(),
             discovery: hooks::discovery(self.state, self.step, self.index),
             origin: Some(self.origin()),
+            image_digest: None,
             needs_inputs: false,
             service: self.spec.service.clone(),
         };
@@ -225,7 +226,8 @@ impl<'a> LaunchContext<'a> {
         let pieces: usize = self.spec.templates().map(|template| template.pieces().len()).sum();
         self.budget.add_work(pieces * PIECE_WORK)?;
         let params = self.run.params.iter().flat_map(|params| params.values());
-        let copied = params.chain(&self.spec.container.entrypoint).chain(&self.spec.security.devices);
+        let copied =
+            params.chain(self.spec.container.entrypoint.iter().flatten()).chain(&self.spec.security.devices);
         self.budget.add_bytes(copied.map(String::len).sum())
     }
 
@@ -283,7 +285,7 @@ impl<'a> LaunchContext<'a> {
             ProgramSpec::Remote(remote) => files.extend(self.remote_files(remote)?),
             ProgramSpec::Sql(sql) => files.extend(self.sql_files(sql)?),
             ProgramSpec::Exec { .. }
-            | ProgramSpec::Docker { .. }
+            | ProgramSpec::Container { .. }
             | ProgramSpec::Python { .. }
             | ProgramSpec::Fake(_)
             | ProgramSpec::Control(_) => {}
@@ -317,11 +319,9 @@ impl<'a> LaunchContext<'a> {
 
     pub(super) fn program(&self) -> Result<Program, Error> {
         match &self.spec.program {
-            ProgramSpec::Exec { command, image } => {
-                Ok(Program::Exec { command: self.render_all(command)?, image: image.clone() })
-            }
-            ProgramSpec::Docker { image, command } => {
-                Ok(Program::Docker { image: self.render(image)?, command: self.render_all(command)? })
+            ProgramSpec::Exec { command } => Ok(Program::Exec { command: self.render_all(command)? }),
+            ProgramSpec::Container { image, command } => {
+                Ok(Program::Container { image: self.render(image)?, command: self.render_all(command)? })
             }
             ProgramSpec::Python { python, args } => {
                 let requirements: usize = python.requirements.iter().map(String::len).sum();

@@ -64,8 +64,8 @@ fn expand_done_task(state: &State, handle: StepHandle, index: u32) -> Option<(Ta
 impl LaunchContext<'_> {
     fn describe(&self) -> Result<Description, Error> {
         let (command, image) = match self.program()? {
-            Program::Exec { command, image } => (command, image),
-            Program::Docker { command, image } => (command, Some(image)),
+            Program::Exec { command } => (command, None),
+            Program::Container { command, image } => (command, Some(image)),
             Program::Python { python, args } => {
                 let entry = match python.entry {
                     PythonEntry::Script(path) => vec![path],
@@ -79,7 +79,7 @@ impl LaunchContext<'_> {
         let mut settings = self.builtin_settings()?;
         settings.extend(image.map(|image| ("image".to_owned(), image)));
         Ok(Description {
-            command: [self.spec.container.entrypoint.clone(), command].concat(),
+            command: [self.spec.container.entrypoint.clone().unwrap_or_default(), command].concat(),
             settings,
             env: self
                 .spec
@@ -127,7 +127,7 @@ impl LaunchContext<'_> {
                 Ok(settings.map(|(name, value)| (name.to_owned(), value.clone())).collect())
             }
             ProgramSpec::Exec { .. }
-            | ProgramSpec::Docker { .. }
+            | ProgramSpec::Container { .. }
             | ProgramSpec::Fake(_)
             | ProgramSpec::Control(_) => Ok(Vec::new()),
         }

@@ -25,14 +25,14 @@ fn node() -> Registration {
     let executor = node.facts.executors[&ExecutorKind::Fake].clone();
     node.facts.executors.insert(ExecutorKind::Exec, executor.clone());
     node.facts.executors.insert(ExecutorKind::Transfer, executor.clone());
-    node.facts.executors.insert(ExecutorKind::Docker, executor);
+    node.facts.executors.insert(ExecutorKind::Container, executor);
     node.facts.run_dirs = "/srv/berth/runs".into();
     node
 }
 
 fn exec(name: &str, after: &[u16], command: &[&str]) -> TaskSpec {
     let command = command.iter().map(|text| Template::parse(text).unwrap()).collect();
-    TaskSpec { program: ProgramSpec::Exec { command, image: None }, ..test_task(name, after) }
+    TaskSpec { program: ProgramSpec::Exec { command }, ..test_task(name, after) }
 }
 
 struct Scenario {
@@ -82,7 +82,7 @@ impl Scenario {
 
     fn command(&mut self, position: u16, index: u32) -> Vec<String> {
         match launch_of(self.assignment(position, index).unwrap()).program {
-            Program::Exec { command, .. } => command,
+            Program::Exec { command } => command,
             other => panic!("{other:?}"),
         }
     }
@@ -222,7 +222,7 @@ fn array_outputs_are_ordered_by_index() {
     for (index, part) in (0..).zip(["a", "b", "c"]) {
         let attempt = scenario.start(2, index);
         let assignment = resolve(&scenario.cluster.state, attempt, date_in_utc).unwrap();
-        assert_eq!(launch_of(assignment).program, Program::Exec { command: vec![part.into()], image: None });
+        assert_eq!(launch_of(assignment).program, Program::Exec { command: vec![part.into()] });
         scenario.cluster.end(attempt, EndReason::Succeeded);
     }
 }
@@ -506,7 +506,7 @@ fn parameter_uses_run_value_or_default() {
     let mut scenario = Scenario::of_job(JobSpec { params, ..test_job("j", vec![task]) });
     let launch = launch_of(scenario.assignment(0, 0).unwrap());
     let command = ["load", "orders", "t-1970-01-01T00:16:40Z"].map(str::to_owned).to_vec();
-    assert_eq!(launch.program, Program::Exec { command, image: None });
+    assert_eq!(launch.program, Program::Exec { command });
     assert!(launch.env.contains(&("BERTH_PARAM_TABLE".into(), "orders".into())));
 }
 

@@ -43,7 +43,7 @@ fn finish(cluster: &mut Cluster, run: RunHandle, step: u16, index: u32, output: 
     let Intent::Start(launch) = resolve(&cluster.state, attempt, date_in_utc).unwrap().intent else {
         panic!()
     };
-    let Program::Exec { command, .. } = launch.program else { panic!() };
+    let Program::Exec { command } = launch.program else { panic!() };
     cluster.end_with_output(attempt, EndReason::Succeeded, output);
     command[1..].to_vec()
 }

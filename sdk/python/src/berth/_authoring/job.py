@@ -161,7 +161,7 @@ class FunctionJob(Job):
             file = Path(code.co_filename).resolve()
             shown = file.relative_to(self._root).as_posix() if file.is_relative_to(self._root) else file.name
             arguments.insert(0, f"{shown}:{code.co_firstlineno}")
-        if executor := next((key for key in ("docker", "exec") if key in entry), None):
+        if executor := next((key for key in ("container", "exec") if key in entry), None):
             if _python_settings(entry, {}):
                 raise GraphError(
                     f"`{entry['name']}` sets `{executor}`, "

@@ -267,7 +267,7 @@ fn copies(name: &str, count: u32, change: impl Fn(u32, &mut TaskSpec)) -> JobSpe
 /// No node offers the job's executor, so the server cannot tell that its tasks will never fit.
 fn resource_names(name: &str) -> JobSpec {
     copies(name, 167, |task, spec| {
-        spec.program = ProgramSpec::Docker { image: Template::literal("any:1"), command: Vec::new() };
+        spec.program = ProgramSpec::Container { image: Template::literal("any:1"), command: Vec::new() };
         spec.resources.extend((0..60).map(|at| (format!("{name}-r{task}-{at}"), 1)))
     })
 }

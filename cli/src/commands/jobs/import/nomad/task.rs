@@ -151,9 +151,8 @@ fn program(source: &mut Value, name: &str, env: &EnvMap) -> Result<(&'static str
                 "command": (!command.is_empty()).then_some(command),
                 "entrypoint": (!entrypoint.is_empty()).then_some(entrypoint),
                 "work_dir": work_dir,
-                "writable": take(source, "/Config/readonly_rootfs") != Some(true),
             });
-            Ok(("docker", container))
+            Ok(("container", container))
         }
         other => Err(format!(
             "task {name} uses the unsupported driver `{other}`; change it to exec or docker first"
