@@ -20,7 +20,6 @@ pub mod docker;
 pub mod exec;
 pub mod executor;
 pub mod fake;
-pub mod image_reference;
 pub mod inspect;
 pub mod networks;
 pub mod policy;

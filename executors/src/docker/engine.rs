@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_types::image_reference::Reference;
 use bollard::auth::DockerCredentials;
 use bollard::errors::Error as ClientError;
 use bollard::exec::{CreateExecOptions, StartExecOptions, StartExecResults};
@@ -29,7 +30,6 @@ use tokio::time::timeout;
 use super::socket_path;
 use crate::cgroups::containers;
 use crate::executor::{Health, Isolation};
-use crate::image_reference::Reference;
 use crate::networks::{self, Firewall};
 
 pub(super) use responses::{FileStat, PullProgress};

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use berth_shim::progress::{PROGRESS_FILE, Tracker, Update};
 use berth_shim::record::FailureSource;
+use berth_types::image_reference::{self, Reference, Registry};
 use bollard::models::ImageInspect;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::task::spawn_blocking;
@@ -24,7 +25,6 @@ use tokio::time::{Instant, sleep};
 use super::Config;
 use super::engine::{self, Engine, PullProgress};
 use crate::executor::Launch;
-use crate::image_reference::{self, Reference, Registry};
 use crate::policy::{ImageAccess, RegistryGrant};
 use crate::secrets::SecretError;
 use credentials::Credentials;

@@ -3,11 +3,11 @@
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
+use berth_types::image_reference::Registry;
 use berth_types::model::DEFAULT_TENANT;
 use serde::{Deserialize, Serialize};
 
 use super::{Grant, Grantable, Policy, Tenants, granted};
-use crate::image_reference::Registry;
 
 /// Default ports of Berth's servers and agents. Tasks cannot connect to these ports on any host.
 pub(crate) const DEFAULT_PORTS: RangeInclusive<u16> = 7070..=7074;

@@ -13,6 +13,7 @@ pub mod encoding;
 pub mod blob;
 pub mod code;
 pub mod id;
+pub mod image_reference;
 pub mod kv;
 pub mod name;
 pub mod reason;

@@ -114,7 +114,6 @@ const LAYERS: &[Layers] = &[
             "secrets",
             "staging",
             "volumes",
-            "image_reference",
             "policy",
             "networks",
             "cgroups",

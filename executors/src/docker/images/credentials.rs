@@ -7,10 +7,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use berth_types::image_reference::Registry;
 use bollard::auth::DockerCredentials;
 use serde::Deserialize;
-
-use crate::image_reference::Registry;
 
 /// The address by which engines identify Docker Hub in credentials.
 const DOCKER_HUB_ADDRESS: &str = "https://index.docker.io/v1/";

@@ -5,10 +5,10 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use berth_types::image_reference::{Host, Registry};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use crate::image_reference::{Host, Registry};
 use crate::networks;
 use crate::policy::Policy;
 

@@ -16,6 +16,7 @@ use berth_transfer_spec::options::Options;
 use berth_transfer_spec::rules;
 use berth_types::blob::{Blob, Digest};
 use berth_types::id::{IdPrefix, RunId};
+use berth_types::image_reference::Reference;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::upload::{Manifest, UploadedFile};
 use berth_types::job_spec::{
@@ -264,4 +265,10 @@ fn hostile_progress_reports_are_safe() {
     });
     let markers = ["::berth progress {\"metrics\": {\"a\": 1}}::\n", "::berth progress 42/100 cleaning::\n"];
     check_parser(&markers, |text| !MarkerScanner::default().scan(text.as_bytes()).is_empty());
+}
+
+#[test]
+fn hostile_references_are_safe() {
+    let valid = ["registry.example:5000/acme/my__app:1", "[::1]:5000/a", "nginx"];
+    check_parser(&valid, |text| text.parse::<Reference>().map(|reference| reference.spellings()).is_ok());
 }
