@@ -1,4 +1,4 @@
-//! Compiles the init of containers, which the Docker executor embeds. It is not a Cargo target, because it
+//! Compiles the init of containers, which both runtimes use. It is not a Cargo target, because it
 //! needs its own panic strategy and linker options in every profile.
 
 use std::env;
@@ -17,7 +17,7 @@ const OPTIONS: [&str; 6] = [
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo::rerun-if-changed={SOURCE}");
+    println!("cargo::rerun-if-changed=container-init");
     let target = env::var("TARGET")?;
     let mut rustc = Command::new(env::var("RUSTC")?);
     rustc.args([SOURCE, "--edition=2024", "--target", &target]);

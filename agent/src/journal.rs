@@ -45,6 +45,8 @@ pub const ATTEMPTS: &str = "attempts";
 pub const VOLUMES: &str = "volumes";
 /// The directory of cached Python environments.
 pub const VENVS: &str = "venvs";
+/// The cache of the images that the sandbox runs.
+pub const LAYERS: &str = "layers";
 /// Parent of the directories that users uploaded along with their job specs.
 pub const UPLOADS: &str = "uploads";
 /// Per-process limit on open files reached.

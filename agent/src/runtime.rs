@@ -182,7 +182,8 @@ pub struct Deps {
 
 impl fmt::Debug for Deps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kinds: Vec<ExecutorKind> = self.executors.iter().map(|executor| executor.kind()).collect();
+        let kinds: Vec<ExecutorKind> =
+            self.executors.iter().flat_map(|executor| executor.kinds()).copied().collect();
         f.debug_struct("Deps").field("executors", &kinds).finish_non_exhaustive()
     }
 }
@@ -204,7 +205,8 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         network.adopt_proxy();
         network.advertise(&mut inventory.attributes);
     }
-    let offered: BTreeSet<ExecutorKind> = deps.executors.iter().map(|executor| executor.kind()).collect();
+    let offered: BTreeSet<ExecutorKind> =
+        deps.executors.iter().flat_map(|executor| executor.offered_kinds()).map(|(kind, _)| kind).collect();
     let health = deps.executors.iter().flat_map(|executor| executor.offered_kinds());
     let data_dir = ensure_dir(config.data_dir.clone())?;
     let boot_id = boot_id()?;
@@ -241,7 +243,9 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
                 remaining,
                 "found attempts that belong to an executor that is no longer enabled"
             );
-            deps.executors.extend((deps.disabled)(kind));
+            if !deps.executors.iter().any(|executor| executor.kinds().contains(&kind)) {
+                deps.executors.extend((deps.disabled)(kind));
+            }
         }
     }
     let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
@@ -257,15 +261,14 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         boot_id,
     });
     deps.executors = deps.executors.into_iter().map(|executor| stager.wrap(executor)).collect();
-    let inspectors =
-        deps.executors.iter().filter_map(|executor| Some((executor.kind(), executor.inspector()?)));
-    let inspectors: BTreeMap<_, _> = inspectors.collect();
+    let mut found = Vec::new();
+    let mut inspectors = BTreeMap::new();
+    for executor in &mut deps.executors {
+        let kinds = executor.kinds();
+        found.extend(executor.recover(kinds.iter().flat_map(|kind| opened.launches(*kind)).collect()));
+        inspectors.extend(kinds.iter().filter_map(|kind| Some((*kind, executor.inspector()?))));
+    }
     let monitors = Monitors::spawn(inspectors.clone(), config.network.clone(), handle.clone(), tasks);
-    let found = deps.executors.iter_mut().flat_map(|executor| {
-        let known = opened.launches(executor.kind());
-        executor.recover(known)
-    });
-    let found = found.collect();
     if let Some(network) = &config.network {
         network.start(tasks);
     }

@@ -294,8 +294,8 @@ impl Executor for StagedExecutor {
         lock(&self.inner).remove(attempt);
     }
 
-    fn kind(&self) -> Kind {
-        lock(&self.inner).kind()
+    fn kinds(&self) -> &'static [Kind] {
+        lock(&self.inner).kinds()
     }
 
     fn health(&self) -> Health {

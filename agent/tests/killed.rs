@@ -292,7 +292,6 @@ impl Agent {
             cgroup_root: cgroup.to_owned(),
             root_dir: data_dir.join("root"),
             volumes: data_dir.join("volumes"),
-            unpacked: "/nowhere".into(),
             python: Default::default(),
             registry: None,
             firewall: Firewall::new(cgroup, Vec::new(), Vec::new()),

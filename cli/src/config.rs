@@ -94,6 +94,7 @@ impl Sections for Settings {
         ("policy.image_dir", Kind::String),
         ("policy.host_network", Kind::BooleanOrMap),
         ("policy.disable_seccomp", Kind::BooleanOrMap),
+        ("policy.docker_engine", Kind::BooleanOrMap),
         ("policy.privileged", Kind::BooleanOrMap),
     ];
 

@@ -215,6 +215,8 @@ pub(crate) async fn start_agent(
         tenant: config.tenant_disk_bytes().map_err(invalid)?,
         reserve: config.disk_reserve_bytes().map_err(invalid)?,
         venv_retention: Some(config.python.retention.get()),
+        image_retention: Some(config.image_retention.get()),
+        image_bytes_max: Some(config.image_bytes().map_err(invalid)?),
     };
     let secret_client = SecretClient::new(tokio::runtime::Handle::current());
     let network = network_config(config, policy, log, &name, keys.as_deref(), lifetime, &capacity)?;
@@ -251,7 +253,7 @@ pub(crate) async fn start_agent(
     };
     let node = executors::Node { config, policy, name: &name, secrets, firewall, registry: network };
     let factory = ExecutorFactory::new(&node, journal, end_with, sink)?;
-    let executors = factory.create_all(config);
+    let executors = factory.create_all();
     let missing = executors::isolation_warnings(&executors);
     let rootless_summary = executors::rootless_summary(&executors);
     let retired = Box::new(move |kind| Some(factory.create(kind)));

@@ -4,13 +4,19 @@
 //! ```text
 //! init supervise SIGNAL all|main STOPPED_MARKER EXITED_MARKER WORK_DIR COMMAND...
 //! init enter WORK_DIR COMMAND...
+//! init own all|root MODEL DIR
 //! ```
 //!
-//! Both forms run `COMMAND` in `WORK_DIR`. The engine would enter that directory as root, whereas this program
+//! `own` gives the files in `DIR`, or only those of root, to the owner of `MODEL`. An agent that is not root uses it to
+//! take back what a container has left.
+//!
+//! The other two forms run `COMMAND` in `WORK_DIR`. The engine would enter that directory as root, whereas this program
 //! has only the task's permissions (`docs/adr/0088`). `enter` does nothing else, and serves `berth exec`.
 //!
 //! The engine stores a container's environment on disk, so variables with secrets are empty there. If
 //! `BERTH_SECRET_ENV` names a file, both forms replace them with its NUL-terminated `NAME=VALUE` entries.
+//!
+//! If `BERTH_SHARES_FILES` is set, new files are not world-readable, because other tenants can see some of them.
 //!
 //! If `BERTH_START_GATE` names a file, `supervise` starts the command once that file exists. Meanwhile, the agent
 //! connects the container to its tenant's services.
@@ -29,13 +35,18 @@
 use core::arch::{asm, global_asm};
 use core::mem::MaybeUninit;
 
+mod ownership;
+
 /// System call numbers.
 #[cfg(target_arch = "x86_64")]
 mod number {
     pub const CHDIR: usize = 80;
     pub const CLONE: usize = 56;
+    pub const CLOSE: usize = 3;
     pub const EXECVE: usize = 59;
     pub const EXIT_GROUP: usize = 231;
+    pub const FCHOWNAT: usize = 260;
+    pub const GETDENTS64: usize = 217;
     pub const GETPID: usize = 39;
     pub const KILL: usize = 62;
     pub const MKDIRAT: usize = 258;
@@ -45,6 +56,7 @@ mod number {
     pub const RT_SIGPROCMASK: usize = 14;
     pub const RT_SIGTIMEDWAIT: usize = 128;
     pub const SETPGID: usize = 109;
+    pub const STATX: usize = 332;
     pub const UMASK: usize = 95;
     pub const WAIT4: usize = 61;
     pub const WRITE: usize = 1;
@@ -55,8 +67,11 @@ mod number {
 mod number {
     pub const CHDIR: usize = 49;
     pub const CLONE: usize = 220;
+    pub const CLOSE: usize = 57;
     pub const EXECVE: usize = 221;
     pub const EXIT_GROUP: usize = 94;
+    pub const FCHOWNAT: usize = 54;
+    pub const GETDENTS64: usize = 61;
     pub const GETPID: usize = 172;
     pub const KILL: usize = 129;
     pub const MKDIRAT: usize = 34;
@@ -66,6 +81,7 @@ mod number {
     pub const RT_SIGPROCMASK: usize = 135;
     pub const RT_SIGTIMEDWAIT: usize = 137;
     pub const SETPGID: usize = 154;
+    pub const STATX: usize = 291;
     pub const UMASK: usize = 166;
     pub const WAIT4: usize = 260;
     pub const WRITE: usize = 64;
@@ -144,6 +160,9 @@ unsafe extern "C" fn start(stack: *mut usize) -> ! {
         let environment = arguments.add(*stack + 1);
         if **arguments.add(1) == b'e' {
             run(arguments.add(2), environment);
+        }
+        if **arguments.add(1) == b'o' {
+            ownership::take_back(**arguments.add(2) == b'r', *arguments.add(3), *arguments.add(4));
         }
         if syscall(number::GETPID, 0, 0, 0, 0) != 1 {
             // Anywhere else, signaling every process would reach processes that do not belong to the task.
@@ -237,8 +256,9 @@ unsafe fn run(arguments: *mut Text, environment: *mut Text) -> ! {
     let mut is_missing = true;
     // SAFETY: guaranteed by the caller. `path` is written only after checking that the text fits.
     unsafe {
-        // Keep new files in shared host directories private to the tenant.
-        syscall(number::UMASK, 0o027, 0, 0, 0);
+        if *variable(environment, "BERTH_SHARES_FILES=") != 0 {
+            syscall(number::UMASK, 0o027, 0, 0, 0);
+        }
         enter((*arguments).cast_mut());
         load_secret_env(environment);
         let command = arguments.add(1);
@@ -479,6 +499,20 @@ fn exit(code: usize) -> ! {
 /// # Safety
 /// The arguments must be valid for the system call.
 unsafe fn syscall(number: usize, first: usize, second: usize, third: usize, fourth: usize) -> isize {
+    // SAFETY: guaranteed by the caller.
+    unsafe { syscall5(number, first, second, third, fourth, 0) }
+}
+
+/// # Safety
+/// The arguments must be valid for the system call.
+unsafe fn syscall5(
+    number: usize,
+    first: usize,
+    second: usize,
+    third: usize,
+    fourth: usize,
+    fifth: usize,
+) -> isize {
     let result;
     // SAFETY: guaranteed by the caller. The registers follow the kernel's calling convention; see syscall(2).
     unsafe {
@@ -486,7 +520,7 @@ unsafe fn syscall(number: usize, first: usize, second: usize, third: usize, four
         asm!(
             "syscall",
             inlateout("rax") number => result,
-            in("rdi") first, in("rsi") second, in("rdx") third, in("r10") fourth,
+            in("rdi") first, in("rsi") second, in("rdx") third, in("r10") fourth, in("r8") fifth,
             out("rcx") _, out("r11") _,
         );
         #[cfg(target_arch = "aarch64")]
@@ -494,7 +528,7 @@ unsafe fn syscall(number: usize, first: usize, second: usize, third: usize, four
             "svc 0",
             in("x8") number,
             inlateout("x0") first => result,
-            in("x1") second, in("x2") third, in("x3") fourth,
+            in("x1") second, in("x2") third, in("x3") fourth, in("x4") fifth,
         );
     }
     result

@@ -12,10 +12,9 @@
 //! appends a newline to an unterminated last line.
 //!
 //! A missing image is pulled once for all attempts that need it. Containers join a dedicated network, from
-//! which they can reach other hosts but not each other. Every container runs under Berth's own init, with no
-//! capabilities, `no-new-privileges`, a read-only root and a private `/tmp`. It runs as the run's user,
-//! regardless of the image's `USER`. It can write to the run directory and to its own directory, which
-//! contains the working directory unless the image sets one.
+//! which they can reach other hosts but not each other. Every container runs under Berth's own init. For a tenant that
+//! the policy's `docker_engine` names, the image's user and Docker's default capabilities apply. For any other, the
+//! container is restricted: it runs as the run's user, with no capabilities and `no-new-privileges`.
 //!
 //! The engine reports death by signal n as exit code 128 + n, which is indistinguishable from exiting with
 //! that code. This executor reports both as the signal. It reports an OOM kill only if the engine does. A
@@ -28,7 +27,7 @@
 //! it for more than half a second, and the monitor keeps serving requests in the meantime.
 
 use std::collections::HashMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
@@ -50,25 +49,30 @@ use crate::secrets::Secrets;
 
 use container::image_files;
 use engine::Engine;
-use images::Images;
+use images::Pulls;
 use inspect::DockerInspector;
 use monitor::{Monitor, Request};
 
 use container::volumes;
 pub use container::volumes::VolumeConfig;
 pub use disconnect::DisconnectConfig;
+pub(crate) use handle::EngineHandle;
+pub(crate) use images::Error as EngineImageError;
 pub use images::gc::ImageConfig;
+pub use ownership::take_back_files;
 pub use storage::{ENGINE_DIRS_FILE, engine_dirs};
 
 mod attempt;
 mod container;
 mod disconnect;
 mod engine;
+mod handle;
 mod images;
 mod inspect;
 mod monitor;
 mod orphans;
 mod output_log;
+mod ownership;
 mod recovery;
 mod storage;
 
@@ -105,6 +109,8 @@ pub struct Config {
     pub volumes: VolumeConfig,
     /// Directory that holds the files uploaded with job specs.
     pub uploads: PathBuf,
+    /// The directory in which the agent deletes files, which may belong to a container's users.
+    pub trash: PathBuf,
     /// Settings for enforcing disconnect timeouts while the agent is down. `None` disables that enforcement.
     pub disconnect_timeouts: Option<DisconnectConfig>,
     /// Log size limits. They also apply to the Docker engine's own copy of the log.
@@ -120,7 +126,7 @@ pub struct Config {
 struct Shared {
     config: Config,
     engine: Engine,
-    images: Images,
+    pulls: Pulls,
     image_files: image_files::Cache,
     /// The engine's socket, as configured.
     host: String,
@@ -132,10 +138,7 @@ struct Shared {
 /// Runs attempts as containers. Dropping the executor leaves its containers running.
 #[derive(Debug)]
 pub struct DockerExecutor {
-    engine: Engine,
-    devices: Devices,
-    secrets: Secrets,
-    registry: Option<Arc<dyn discovery::Registry>>,
+    shared: Arc<Shared>,
     health: watch::Receiver<Health>,
     /// Set to `None` on drop, which shuts down the monitor.
     requests: Option<SyncSender<Request>>,
@@ -150,47 +153,34 @@ impl DockerExecutor {
     /// until the engine responds.
     pub fn new(config: Config, sink: EventSink) -> DockerExecutor {
         volumes::clear(&config.volumes);
-        let host = config.host.clone().or_else(|| std::env::var("DOCKER_HOST").ok());
-        let host = host.unwrap_or_else(|| DEFAULT_SOCKET.to_owned());
+        let host = config.host.clone().unwrap_or_else(default_host);
         let (requests, queue) = sync_channel(REQUEST_QUEUE_CAPACITY);
         let (probed, first_probe) = sync_channel(1);
         let wake = Arc::new(Notify::new());
-        let not_yet =
-            Health::Unavailable { reason: format!("the Docker engine at {host} has not responded yet") };
-        let (health_tx, health) = watch::channel(not_yet);
+        let (health_tx, health) = watch::channel(unprobed(&host));
         let (engine, connection) =
             Engine::new(&host, Arc::clone(&config.firewall), config.policy.host_network.tenants.is_all());
-        let own_engine = engine.clone();
-        let devices = config.devices.clone();
-        let secrets = config.secrets.clone();
-        let registry = config.registry.clone();
         let shared = Arc::new(Shared {
             config,
             engine,
-            images: Images::default(),
+            pulls: Pulls::default(),
             image_files: image_files::Cache::default(),
             host,
             sink,
             boot_id: boot_id().ok(),
         });
-        let monitor = Monitor::new(shared, connection, queue, Arc::clone(&wake), health_tx);
+        let monitor = Monitor::new(Arc::clone(&shared), connection, queue, Arc::clone(&wake), health_tx);
         let monitor = thread::Builder::new()
             .name("docker-keep".to_owned())
             .spawn(move || monitor.run(probed))
             .expect("cannot spawn the Docker monitor thread");
         let _ = first_probe.recv_timeout(FIRST_PROBE_TIMEOUT);
         let known = HashMap::new();
-        DockerExecutor {
-            engine: own_engine,
-            devices,
-            secrets,
-            registry,
-            health,
-            requests: Some(requests),
-            wake,
-            monitor: Some(monitor),
-            known,
-        }
+        DockerExecutor { shared, health, requests: Some(requests), wake, monitor: Some(monitor), known }
+    }
+
+    pub(crate) fn handle(&self) -> EngineHandle {
+        EngineHandle { shared: Arc::clone(&self.shared), health: self.health.clone() }
     }
 
     fn send(&self, request: Request) {
@@ -203,8 +193,8 @@ impl DockerExecutor {
 }
 
 impl Executor for DockerExecutor {
-    fn kind(&self) -> Kind {
-        Kind::Container
+    fn kinds(&self) -> &'static [Kind] {
+        &[Kind::Container]
     }
 
     fn health(&self) -> Health {
@@ -212,12 +202,12 @@ impl Executor for DockerExecutor {
     }
 
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {
-        Some(Arc::new(DockerInspector(self.engine.clone())))
+        Some(Arc::new(DockerInspector(self.shared.engine.clone())))
     }
 
     fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
         // This comes first, because the monitor may report the end of a container at any time from here on.
-        if let Some(registry) = &self.registry {
+        if let Some(registry) = &self.shared.config.registry {
             known.iter().for_each(|launch| container::endpoint::recover(&**registry, launch));
         }
         let (reply, response) = sync_channel(1);
@@ -235,8 +225,8 @@ impl Executor for DockerExecutor {
             found.iter().filter(|found| matches!(found, Recovered::Running { .. })).map(Recovered::attempt);
         let live: Vec<AttemptHandle> = live.collect();
         let live_names = live.iter().filter_map(|live| names.get(live)).map(String::as_str);
-        self.secrets.retain(Kind::Container, &live_names.collect());
-        self.devices.retain(Kind::Container, &live);
+        self.shared.config.secrets.retain(Kind::Container, &live_names.collect());
+        self.shared.config.devices.retain(Kind::Container, &live);
         for one in &found {
             let (Recovered::Running { attempt, .. } | Recovered::Ended { attempt, .. }) = one;
             self.known.extend(names.get(attempt).map(|name| (*attempt, name.clone())));
@@ -263,7 +253,7 @@ impl Executor for DockerExecutor {
 
     fn remove(&mut self, attempt: AttemptHandle) {
         if let Some(name) = self.known.remove(&attempt) {
-            if let Some(registry) = &self.registry {
+            if let Some(registry) = &self.shared.config.registry {
                 registry.detach(&name);
             }
             self.send(Request::Remove { name });
@@ -279,6 +269,20 @@ impl Drop for DockerExecutor {
         // next executor. It blocks only on file I/O.
         let _ = self.monitor.take().map(JoinHandle::join);
     }
+}
+
+/// Returns true if the engine may have a container for the attempt in `dir`.
+pub(crate) fn has_attempt(dir: &Path) -> bool {
+    attempt::record::ContainerRecord::find(dir).is_some()
+}
+
+fn default_host() -> String {
+    std::env::var("DOCKER_HOST").unwrap_or_else(|_| DEFAULT_SOCKET.to_owned())
+}
+
+/// Returns the health of an engine before its first health check.
+fn unprobed(host: &str) -> Health {
+    Health::Unavailable { reason: format!("the Docker engine at {host} has not responded yet") }
 }
 
 /// Parses a `DOCKER_HOST` value into a local socket path.

@@ -1,4 +1,4 @@
-//! The exec executor: runs attempts as local processes, each supervised by a shim.
+//! The exec executor: runs attempts as local processes or containers, each supervised by a shim.
 //!
 //! ```text
 //! start --> launcher threads: cgroup, order.rec, spawn ---------\
@@ -13,21 +13,23 @@
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use berth_shim::process::{Process, boot_id};
-use berth_shim::record::LogSizes;
+use berth_shim::record::{LaunchSpec, LogSizes};
 use berth_shim::supervisor::fork_server::ForkServer;
 use berth_types::id::AttemptHandle;
 use berth_types::time::Millis;
 
 use crate::cgroups::{self, Cgroups};
+use crate::container;
 use crate::devices::Devices;
 use crate::discovery::Registry;
-use crate::executor::{EventSink, Executor, Health, Kind, Launch, Program, Recovered};
+use crate::executor::{EventSink, Executor, Health, Kind, Launch, PublishedPort, Recovered};
+use crate::images::store::UnpackedImage;
 use crate::inspect::Inspector;
 use crate::networks::{self, Firewall};
 use crate::policy::Policy;
@@ -40,7 +42,7 @@ use isolation::Isolation;
 use launcher::Launcher;
 pub use python::PythonConfig;
 use python::PythonTasks;
-use request::{LaunchQueue, Request, WatcherHandle};
+use request::{LaunchQueue, QueuedLaunch, Request, WatcherHandle};
 use straggler::StuckCount;
 use watcher::Watcher;
 
@@ -94,8 +96,6 @@ pub struct Config {
     pub volumes: PathBuf,
     /// Directory that holds the files uploaded with job specs.
     pub uploads: PathBuf,
-    /// Directory of unpacked images.
-    pub unpacked: PathBuf,
     pub python: PythonConfig,
     pub secrets: Secrets,
     /// Connects tasks to services. `None` leaves them without names.
@@ -122,9 +122,34 @@ struct Host {
     idle_shims: IdleShims,
     identities: Identities,
     python: PythonTasks,
+    /// The containers that have been launched and not yet removed.
+    containers: Mutex<HashMap<AttemptHandle, LiveContainer>>,
+}
+
+#[derive(Debug)]
+struct LiveContainer {
+    ports: Vec<PublishedPort>,
+    /// Keeps the layers in the cache until the shim has locked them too.
+    _image: Option<UnpackedImage>,
 }
 
 impl Host {
+    fn containers(&self) -> MutexGuard<'_, HashMap<AttemptHandle, LiveContainer>> {
+        self.containers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Remembers an attempt if it is a container.
+    fn add_container(&self, spec: &LaunchSpec, image: Option<UnpackedImage>) {
+        if let Some(container) = spec.container() {
+            let ports = container::ports::published(&container.ports);
+            self.containers().insert(AttemptHandle(spec.attempt), LiveContainer { ports, _image: image });
+        }
+    }
+
+    fn published_ports(&self, attempt: AttemptHandle) -> Vec<PublishedPort> {
+        self.containers().get(&attempt).map(|container| container.ports.clone()).unwrap_or_default()
+    }
+
     /// Releases the network of an attempt that has no processes left.
     fn release_network(&self, name: &str) {
         if let Some(registry) = &self.config.registry {
@@ -146,9 +171,7 @@ impl Host {
 pub struct ExecExecutor {
     host: Arc<Host>,
     health: Health,
-    /// Two launch queues: one for tasks without an image and one for tasks with an image. Each has its own
-    /// launcher threads, so unpacking an image delays only tasks that use images.
-    launches: [Arc<LaunchQueue>; 2],
+    launches: Arc<LaunchQueue>,
     watcher: WatcherHandle,
     orphans: SyncSender<String>,
     /// Names of all attempts that have not been removed yet.
@@ -178,7 +201,7 @@ impl ExecExecutor {
                 |error| tracing::warn!(%error, "cannot start the fork server; tasks will start more slowly"),
             )
             .ok();
-        let launches: [Arc<LaunchQueue>; 2] = Default::default();
+        let launches = Arc::<LaunchQueue>::default();
         let host = Arc::new(Host {
             python: PythonTasks::new(config.python.clone()),
             identities: Identities::new(&config.policy, config.transfer_program.clone()),
@@ -188,12 +211,13 @@ impl ExecExecutor {
             stuck: StuckCount::default(),
             fork_server,
             idle_shims: IdleShims::default(),
+            containers: Mutex::default(),
         });
         let (watcher, handle) = Watcher::new(Arc::clone(&host), sink);
         spawn("exec-watch", move || watcher.run());
-        for number in 0..2 * launchers {
+        for number in 0..launchers {
             let launcher = Launcher::new(Arc::clone(&host), handle.clone());
-            let queue = Arc::clone(&launches[number % 2]);
+            let queue = Arc::clone(&launches);
             spawn(&format!("exec-launch-{number}"), move || launcher.run(&queue));
         }
         if !host.config.policy.identities.is_empty() {
@@ -212,6 +236,36 @@ impl ExecExecutor {
             known: HashMap::new(),
             ownership: None,
         }
+    }
+
+    /// Prepares for running images. Returns why that is impossible, as a clause that follows "because".
+    pub(crate) fn container_obstacle(&self) -> Option<String> {
+        let isolation = &self.host.isolation;
+        if !nix::unistd::geteuid().is_root() {
+            return Some("the agent does not run as root".to_owned());
+        }
+        if let Health::Unavailable { reason } = &self.health {
+            return Some(format!("it is unavailable: {reason}"));
+        }
+        if !isolation.sandbox || isolation.cgroups.is_none() {
+            return Some(format!("the host lacks namespaces or cgroups ({})", isolation.detail));
+        }
+        let error = launcher::install_init(&self.host.config).err()?;
+        Some(format!("the init for containers cannot be written: {error}"))
+    }
+
+    /// Like [`Executor::start`], for a `container` task.
+    pub(crate) fn start_container(&mut self, launch: Launch, image: UnpackedImage) {
+        self.enqueue(launch, Some(image));
+    }
+
+    fn enqueue(&mut self, launch: Launch, image: Option<UnpackedImage>) {
+        if self.known.contains_key(&launch.attempt) {
+            self.watcher.send(Request::RejectDuplicate { attempt: launch.attempt });
+            return;
+        }
+        self.known.insert(launch.attempt, launch.name.clone());
+        self.launches.push(QueuedLaunch { image, ..self.watcher.expect(launch) });
     }
 
     /// Returns `true` if this executor has exclusive ownership of the root cgroup, so that any unknown cgroup
@@ -258,8 +312,8 @@ impl Host {
 }
 
 impl Executor for ExecExecutor {
-    fn kind(&self) -> Kind {
-        Kind::Exec
+    fn kinds(&self) -> &'static [Kind] {
+        &[Kind::Exec]
     }
 
     fn health(&self) -> Health {
@@ -327,13 +381,7 @@ impl Executor for ExecExecutor {
     }
 
     fn start(&mut self, launch: Launch) {
-        if self.known.contains_key(&launch.attempt) {
-            self.watcher.send(Request::RejectDuplicate { attempt: launch.attempt });
-            return;
-        }
-        self.known.insert(launch.attempt, launch.name.clone());
-        let has_image = matches!(launch.params.program, Program::Container { .. });
-        self.launches[usize::from(has_image)].push(self.watcher.expect(launch));
+        self.enqueue(launch, None);
     }
 
     fn stop(&mut self, attempt: AttemptHandle, grace: Millis) {
@@ -341,6 +389,7 @@ impl Executor for ExecExecutor {
     }
 
     fn remove(&mut self, attempt: AttemptHandle) {
+        self.host.containers().remove(&attempt);
         if let Some(name) = self.known.remove(&attempt) {
             self.watcher.send(Request::Remove { name });
         }
@@ -374,7 +423,7 @@ impl Drop for ExecExecutor {
     /// Stops the launcher threads. Also removes the empty root cgroups, but only if there are no attempts,
     /// because otherwise a launcher may be about to use them.
     fn drop(&mut self) {
-        self.launches.iter().for_each(|queue| queue.close());
+        self.launches.close();
         self.host.idle_shims.shut_down();
         self.host.cgroups().inspect(|cgroups| cgroups.remove_spares());
         if self.host.cgroups().is_some_and(Cgroups::has_spares) {

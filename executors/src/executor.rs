@@ -221,9 +221,13 @@ pub trait ImageResolver: Debug + Send + Sync {
     /// Chooses the attempt's runtime, and asks the registry for the digest unless the launch already has one. Dropping
     /// the future cancels the request.
     fn resolve(&self, launch: Launch) -> BoxFuture<'static, Result<ResolvedImage, ImageFailure>>;
+
+    /// Gets the image of a resolved attempt onto the node. The launch has the digest that it must run. Dropping the
+    /// future cancels the pull.
+    fn pull(&self, launch: Launch) -> BoxFuture<'static, Result<(), ImageFailure>>;
 }
 
-/// Starts and stops attempts of one kind on this host, and recovers them after a restart.
+/// Starts and stops attempts on this host, and recovers them after a restart.
 ///
 /// No method blocks for longer than a local file operation. Slow work runs in the background and reports an
 /// [`Event`] on the channel passed to the executor's constructor.
@@ -231,14 +235,15 @@ pub trait ImageResolver: Debug + Send + Sync {
 /// The caller starts each attempt at most once. `start` fails with [`EndReason::StartFailed`] if it finds
 /// evidence of an earlier start.
 pub trait Executor: Send {
-    fn kind(&self) -> Kind;
+    /// Returns the kinds of programs that this executor can run and recover; at least one.
+    fn kinds(&self) -> &'static [Kind];
 
     /// Reports whether the executor currently accepts work.
     fn health(&self) -> Health;
 
-    /// Lists the executor kinds that this executor serves, with the health of each.
+    /// Lists the executor kinds that the node accepts, with the health of each.
     fn offered_kinds(&self) -> Vec<(Kind, Health)> {
-        vec![(self.kind(), self.health())]
+        self.kinds().iter().map(|kind| (*kind, self.health())).collect()
     }
 
     /// Checks that the host still provides what every attempt needs. Called after a start has failed in a way

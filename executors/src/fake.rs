@@ -55,8 +55,8 @@ impl FakeExecutor {
 }
 
 impl Executor for FakeExecutor {
-    fn kind(&self) -> Kind {
-        Kind::Fake
+    fn kinds(&self) -> &'static [Kind] {
+        &[Kind::Fake]
     }
 
     fn health(&self) -> Health {

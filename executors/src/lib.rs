@@ -1,7 +1,8 @@
 //! Executors run attempts as sandboxed processes, Docker containers or simulations.
 //!
 //! ```text
-//! agent --Launch--> Executor: exec | docker | fake --Started, Ended--> agent
+//! agent --Launch--> Executor: runtimes | fake --Started, Ended--> agent
+//!                     runtimes: passes each attempt to exec or docker
 //!                     exec: cgroups + one shim per task (crate berth-shim)
 //!                     docker: a local engine, one container per task
 //! ```
@@ -13,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 pub mod cgroups;
+mod container;
 pub mod contract;
 pub mod devices;
 pub mod discovery;
@@ -20,9 +22,11 @@ pub mod docker;
 pub mod exec;
 pub mod executor;
 pub mod fake;
+pub mod images;
 pub mod inspect;
 pub mod networks;
 pub mod policy;
+pub mod runtimes;
 pub mod secrets;
 mod staging;
 mod volumes;

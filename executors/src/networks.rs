@@ -25,10 +25,9 @@ use berth_shim::DEFAULT_PATH;
 use berth_shim::process::Pidfd;
 use berth_types::assignment::VirtualIp;
 use berth_types::encoding::hash;
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use nix::sys::signal::Signal;
 
-pub(crate) use firewall::is_cloud_endpoint;
 pub use firewall::{Firewall, cloud_endpoint_error};
 use namespaces::{delete, inside, names};
 use netlink::Link;
@@ -332,8 +331,16 @@ fn create_batch(prefix: &str, count: usize) -> Result<Vec<String>, String> {
 fn set_up(prefix: &str, number: u32, name: &str) -> Result<(), String> {
     let namespace = namespaces::create(name)?;
     connect(prefix, number, &namespace, "eth0", ANYWHERE)
-        .and_then(|()| inside(&namespace, routing::add_task_rules))
+        .and_then(|()| {
+            inside(&namespace, || routing::add_task_rules().and_then(|()| allow_unprivileged_sockets()))
+        })
         .map_err(|error| format!("cannot set up the network namespace {name}: {error}"))
+}
+
+/// Lets every user listen on low ports and use `ping` in this thread's namespace, as Docker does.
+fn allow_unprivileged_sockets() -> io::Result<()> {
+    berth_shim::sandbox::allow_low_ports()?;
+    fs::write("/proc/sys/net/ipv4/ping_group_range", format!("0 {}", i32::MAX))
 }
 
 /// Connects the host to a new `device` in a namespace, which routes `destination` through it.
@@ -403,18 +410,23 @@ pub(crate) fn run_tool(program: &str, arguments: &[&str], input: &str) -> Result
     Err(format!("`{program}` failed: {}", String::from_utf8_lossy(&output.stderr).trim()))
 }
 
-/// Returns `true` if `address` is in the network of this host's `exec` tasks or containers.
-pub(crate) fn is_task_address(address: Ipv4Addr) -> bool {
+/// Returns the networks that the host can reach and its tasks cannot, in CIDR notation.
+pub(crate) fn unreachable_networks() -> Vec<String> {
+    // Linux connects to the local host for the unspecified addresses.
+    let local = ["0.0.0.0/8", "127.0.0.0/8", "::/127", "fe80::/10", VirtualIp::RANGE].map(str::to_owned);
+
     // The engine chooses the subnet of the bridge. See proc_net(5) for the columns.
-    let is_route_to_bridge = |line: &str| {
+    let bridge_subnet = |line: &str| {
         let columns: Vec<&str> = line.split_whitespace().collect();
-        let [CONTAINER_BRIDGE, subnet, _, _, _, _, _, mask, ..] = columns[..] else { return false };
-        let masked = u32::from_str_radix(mask, 16).map(|mask| u32::from_ne_bytes(address.octets()) & mask);
-        masked.is_ok() && masked == u32::from_str_radix(subnet, 16)
+        let [CONTAINER_BRIDGE, subnet, _, _, _, _, _, mask, ..] = columns[..] else { return None };
+        let parse = |hex| u32::from_str_radix(hex, 16).ok().map(|bits| Ipv4Addr::from(bits.to_ne_bytes()));
+        Ipv4Net::with_netmask(parse(subnet)?, parse(mask)?).ok()
     };
-    RANGE.contains(&address)
-        || VirtualIp::from_address(address).is_some()
-        || fs::read_to_string("/proc/net/route").unwrap_or_default().lines().any(is_route_to_bridge)
+    let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();
+
+    let v4 = routes.lines().filter_map(bridge_subnet).chain([RANGE]).chain(firewall::CLOUD_ENDPOINTS);
+    let v6 = firewall::CLOUD_ENDPOINTS_V6.map(|address| IpNet::V6(address.into()));
+    v4.map(IpNet::V4).chain(v6).map(|network| network.to_string()).chain(local).collect()
 }
 
 #[cfg(test)]

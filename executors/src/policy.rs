@@ -28,7 +28,8 @@ pub struct Policy {
     /// Addresses of the cloud's host endpoints that tasks can reach, such as the metadata service at
     /// `169.254.169.254`. An entry with an `address` and `tenants` does not apply to containers.
     pub cloud_endpoints: Vec<Grant<Ipv4Addr>>,
-    /// Directory of the images available to `exec` tasks.
+    /// Directory of images that tasks can run without a registry: archives from `docker save`, OCI image layouts or root
+    /// file systems, named like `etl:3.tar` or `etl`.
     pub image_dir: Option<PathBuf>,
     /// Allows tasks to use the host network, including every service that listens on it. Either `true` or a table
     /// with `tenants`.
@@ -45,6 +46,9 @@ pub struct Policy {
     pub devices: Vec<Grant<PathBuf>>,
     /// Allows tasks to disable the seccomp filter. Either `true` or a table with `tenants`.
     pub disable_seccomp: Switch,
+    /// Runs containers on the Docker engine as `docker run` would, which amounts to root on the node. Either `true`
+    /// or a table with `tenants`.
+    pub docker_engine: Switch,
     /// Allows privileged containers. Either `true` or a table with `tenants`.
     pub privileged: Switch,
     /// Directories that the transfers of some tenants can read regardless of file permissions, for backups.
@@ -57,7 +61,7 @@ pub struct Policy {
     /// `*`, or has a `name` and `tenants`.
     pub images: Vec<Grant<String>>,
     /// Registries that tasks may pull from even on a loopback or link-local address. Each entry has a `host`,
-    /// and optionally `tenants` and an `auth_file` that `docker login` wrote.
+    /// and optionally `tenants`, `plain_http` and an `auth_file` that `docker login` wrote.
     pub registries: Vec<RegistryGrant>,
     /// Denies every registry that is not in `registries`, including public ones.
     pub listed_registries_only: bool,

@@ -85,7 +85,7 @@ impl Secrets {
 
     /// Fetches and stores an attempt's secrets. Returns `None` if it uses none. May block while waiting for a
     /// server.
-    pub(crate) fn prepare(&self, launch: &Launch) -> Result<Option<SecretDir>, SecretError> {
+    pub(crate) fn prepare(&self, kind: Kind, launch: &Launch) -> Result<Option<SecretDir>, SecretError> {
         if !uses_secrets(&launch.params) {
             return Ok(None);
         }
@@ -96,7 +96,7 @@ impl Secrets {
         let tmpfs = self.0.ensure_dir().map_err(no_memory)?;
         let shares = shares.get_or_insert_with(|| Shares::load(&tmpfs));
         shares.check(&charge)?;
-        let dir = SecretDir(tmpfs.join(file_name(launch.params.program.kind(), &launch.name)));
+        let dir = SecretDir(tmpfs.join(file_name(kind, &launch.name)));
         dir.create(&values).and_then(|()| charge.save(&dir)).map_err(no_memory)?;
         shares.insert(&dir, charge);
         Ok(Some(dir))
@@ -181,7 +181,7 @@ impl Store {
         }
         let message = "neither XDG_RUNTIME_DIR nor /dev/shm is a tmpfs that this user can use";
         let dir = self.user_dir().ok_or_else(|| io::Error::other(message))?;
-        fs::create_dir_all(&dir)?;
+        berth_durable::create_private_dir(&dir)?;
         if is_tmpfs(&dir) { Ok(dir) } else { Err(io::Error::other(message)) }
     }
 

@@ -9,6 +9,9 @@ use berth_types::job_spec::upload::PINS_DIR;
 
 use crate::executor::Launch;
 
+/// The subdirectory of the working directory that holds a container's files with absolute paths.
+const ABSOLUTE_FILES_DIR: &str = ".berth-files";
+
 /// Returns the directory of an upload's files. The agent fills it before it starts an attempt that needs it.
 pub fn upload_dir(uploads: &Path, name: &str) -> PathBuf {
     uploads.join(name).join("files")
@@ -24,14 +27,20 @@ pub(crate) fn project_dir(uploads: &Path, launch: &Launch) -> Option<PathBuf> {
 
 /// Returns the project that a container works on, if its job has one.
 pub(crate) fn project(uploads: &Path, launch: &Launch) -> Option<Project> {
-    let files = launch.params.files.iter().map(|file| file.path.as_str());
+    let files = launch.params.files.iter().map(|file| file.path.as_str()).chain([ABSOLUTE_FILES_DIR]);
     Some(Project::new(&project_dir(uploads, launch)?, &launch.dir, files))
+}
+
+/// Returns where a task's file is written, relative to the working directory. An absolute path has a meaning only
+/// inside the image, so such a file is named by its position.
+pub(crate) fn stored_path(number: usize, file: &LaunchFile) -> String {
+    if file.path.starts_with('/') { format!("{ABSOLUTE_FILES_DIR}/{number}") } else { file.path.clone() }
 }
 
 /// Converts task files to the shim's format.
 pub(crate) fn file_specs(files: &[LaunchFile]) -> Vec<FileSpec> {
-    let to_spec = |file: &LaunchFile| FileSpec {
-        path: file.path.clone(),
+    let to_spec = |(number, file): (usize, &LaunchFile)| FileSpec {
+        path: stored_path(number, file),
         executable: file.executable,
         source: match file.source.clone() {
             FileSource::Text(text) => record::FileSource::Text(text),
@@ -42,7 +51,7 @@ pub(crate) fn file_specs(files: &[LaunchFile]) -> Vec<FileSpec> {
             }
         },
     };
-    files.iter().map(to_spec).collect()
+    files.iter().enumerate().map(to_spec).collect()
 }
 
 /// Converts a string that contains secrets to the shim's format.

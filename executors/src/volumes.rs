@@ -3,9 +3,12 @@
 //! Tasks see the subdirectory `files` of a volume's directory. Its absence tells a volume that has been emptied, or whose
 //! disk is not mounted, from one that is merely empty.
 
+use std::fs::{File, Permissions};
 use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
+use berth_shim::{Owner, SMALL_IDS, VOLUME_OWNER};
 use berth_types::assignment::Volume;
 use berth_types::model;
 
@@ -26,12 +29,18 @@ pub(crate) enum Error {
 }
 
 /// Returns the directory to mount for one of a task's volumes, and creates it durably if the volume is new. `root` is the
-/// parent of all volumes.
-pub(crate) fn open(root: &Path, volume: &Volume, launch: &Launch) -> Result<PathBuf, Error> {
+/// parent of all volumes. `image_user` is the user that the task starts as, if its image decides that.
+pub(crate) fn open(
+    root: &Path,
+    volume: &Volume,
+    launch: &Launch,
+    image_user: Option<Owner>,
+) -> Result<PathBuf, Error> {
     let dir = root.join(&volume.dir).join(FILES);
     let name = model::Volume::parse_dir_name(&volume.dir)
         .map_or_else(|| volume.dir.clone(), |(tenant, name, _)| format!("{tenant}/{name}"));
-    let result = if volume.exists { dir.metadata().map(drop) } else { create(root, &dir, launch) };
+    let result =
+        if volume.exists { dir.metadata().map(drop) } else { create(root, &dir, launch, image_user) };
     match result {
         Ok(()) => Ok(dir),
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Err(Error::Missing { name, dir }),
@@ -39,13 +48,29 @@ pub(crate) fn open(root: &Path, volume: &Volume, launch: &Launch) -> Result<Path
     }
 }
 
-/// Several tasks may create a volume at once, so each step can be repeated.
-fn create(root: &Path, dir: &Path, launch: &Launch) -> io::Result<()> {
+/// Several tasks may create a volume at once. The first decides its owner, on which their mounts depend.
+fn create(root: &Path, dir: &Path, launch: &Launch, image_user: Option<Owner>) -> io::Result<()> {
+    let parent = dir.parent().unwrap_or(root);
     berth_durable::create_private_dir(root)?;
-    berth_durable::create_private_dir(dir)?;
-    if launch.user().is_some() {
-        let owner = Some(berth_shim::VOLUME_OWNER);
-        std::os::unix::fs::chown(dir, owner, owner)?;
+    berth_durable::create_private_dir(parent)?;
+    let lock = File::open(parent)?;
+    lock.lock()?;
+
+    let is_root_agent = launch.user().is_some();
+    if dir.metadata().is_ok_and(|found| !is_root_agent || found.uid() != 0) {
+        return Ok(());
     }
-    std::fs::File::open(dir)?.sync_all()
+    berth_durable::create_private_dir(dir)?;
+    let files = File::open(dir)?;
+
+    // A container may switch to other users. The parent keeps those of the host out.
+    if image_user.is_some() {
+        files.set_permissions(Permissions::from_mode(if is_root_agent { 0o755 } else { 0o777 }))?;
+    }
+    if is_root_agent {
+        let owner = image_user.unwrap_or(Owner::ROOT);
+        let stored = |id| if id < SMALL_IDS { VOLUME_OWNER + id } else { VOLUME_OWNER };
+        fchown(&files, Some(stored(owner.user)), Some(stored(owner.group)))?;
+    }
+    files.sync_all()
 }

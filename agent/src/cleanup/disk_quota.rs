@@ -2,13 +2,15 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use berth_daemon::metrics::{Gauge, Registry};
+use berth_executors::images::cache_entries;
 use berth_shim::record::{EXIT_FILE, LAUNCH_SPEC_FILE, LaunchSpec, Record};
-use berth_shim::{TASK_DIR, venv};
+use berth_shim::{TASK_DIR, cache};
 use berth_types::id::AttemptHandle;
 use berth_types::model::{Run, Volume};
 use tokio::task::spawn_blocking;
@@ -18,11 +20,13 @@ use crate::disk::quota::{self, Actions, Leftover, Owner, Pressure, Settings, Ten
 use crate::disk::reserve::{InodeReserve, Reserve};
 use crate::disk::space::Space;
 use crate::disk::{TRASH, measure, trash};
-use crate::journal::{UPLOADS, VENVS, VOLUMES};
+use crate::journal::{LAYERS, UPLOADS, VENVS, VOLUMES};
 use crate::supervisor::{DiskUsers, Input};
 
 /// Upper bound on the default amount of emergency disk space, in bytes.
 const RESERVE_MAX: u64 = 1 << 30;
+/// Unused layers are evicted until a tenth of the disk is free, or this many bytes.
+const ROOM_FOR_PULLS_MAX: u64 = 10 << 30;
 /// Interval for polling free space.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of tenants blocked at once. Limited so that the reasons for blocking them fit in the node's
@@ -107,6 +111,7 @@ impl DiskQuotas {
     /// Measures disk usage and returns the actions that enforce the quotas. The caller passes them to the
     /// supervisor, which stops tasks and blocks tenants. The caller then calls [`DiskQuotas::reclaim`].
     pub(crate) fn evaluate(&mut self, users: &DiskUsers, stop: &impl Fn() -> bool) -> Actions {
+        self.evict_layers(stop);
         self.allocate_reserve();
         let Some(space) = Space::of(&self.data_dir) else { return Actions::default() };
         if self.settings.reserve != Some(0) && users.blocked.is_empty() {
@@ -159,7 +164,8 @@ impl DiskQuotas {
         self.blocked.set(actions.blocked.len().try_into().unwrap_or(i64::MAX));
         actions.delete.iter().for_each(|leftover| self.delete(leftover, users, stop));
         if let Some(retention) = self.settings.venv_retention {
-            names_in(&self.data_dir.join(VENVS)).for_each(|name| self.evict_venv(&name, retention));
+            names_in(&self.data_dir.join(VENVS))
+                .for_each(|name| _ = self.evict(&self.data_dir.join(VENVS).join(name), retention));
         }
         trash::empty(&self.data_dir.join(TRASH), stop);
         let blocks_in_effect =
@@ -202,20 +208,45 @@ impl DiskQuotas {
                     trash::empty(&dir.join(TASK_DIR), stop);
                 }
             }
-            Leftover::Venv(name) => self.evict_venv(name, Duration::ZERO),
+            Leftover::Venv(name) => _ = self.evict(&self.data_dir.join(VENVS).join(name), Duration::ZERO),
+            Leftover::Layer(entry) => _ = self.evict(entry, Duration::ZERO),
             Leftover::Logs(_) | Leftover::Upload(_) => {}
         }
     }
 
-    /// Moves a Python environment to the trash if no task has used it for `min_age`.
-    fn evict_venv(&self, name: &str, min_age: Duration) {
-        let entry = self.data_dir.join(VENVS).join(name);
-        let Some(lock) = venv::lock_unused(&entry) else { return };
+    /// Moves a cache entry to the trash if no task has used it for `min_age`. Returns true if it did.
+    fn evict(&self, entry: &Path, min_age: Duration) -> bool {
+        let Some(lock) = cache::lock_unused(entry) else { return false };
         let last_use = lock.metadata().and_then(|metadata| metadata.modified());
-        if last_use.is_ok_and(|time| time.elapsed().unwrap_or_default() >= min_age)
-            && let Err(error) = trash::discard(&entry, &self.data_dir.join(TRASH))
-        {
-            tracing::warn!(name, %error, "cannot evict a Python environment");
+        if !last_use.is_ok_and(|time| time.elapsed().unwrap_or_default() >= min_age) {
+            return false;
+        }
+
+        let discarded = trash::discard(entry, &self.data_dir.join(TRASH));
+        discarded
+            .inspect_err(
+                |error| tracing::warn!(entry = %entry.display(), %error, "cannot evict a cache entry"),
+            )
+            .is_ok()
+    }
+
+    /// Deletes the expired layers, and the least recently used ones while the cache is too large or the disk is
+    /// nearly full. They can be pulled again, so they go before anything of a tenant's.
+    fn evict_layers(&self, stop: &impl Fn() -> bool) {
+        let entries = cache_entries(&self.data_dir.join(LAYERS));
+        let total = entries.iter().map(|entry| entry.bytes).fold(0, u64::saturating_add);
+        let over_limit = total.saturating_sub(self.settings.image_bytes_max.unwrap_or(u64::MAX));
+        let wanted_space =
+            |space: Space| (space.bytes / 10).min(ROOM_FOR_PULLS_MAX).saturating_sub(space.free);
+        let mut excess =
+            over_limit.max(self.missing_bytes()).max(Space::of(&self.data_dir).map_or(0, wanted_space));
+
+        let retention = self.settings.image_retention.unwrap_or(Duration::MAX);
+        for entry in entries {
+            if self.evict(&entry.path, if excess > 0 { Duration::ZERO } else { retention }) {
+                excess = excess.saturating_sub(entry.bytes);
+                trash::empty(&self.data_dir.join(TRASH), stop);
+            }
         }
     }
 
@@ -251,14 +282,22 @@ impl DiskQuotas {
             }
         }
         let venvs = self.data_dir.join(VENVS);
-        let venv_users = LazyCell::new(|| venv_users(users));
+        let cache_users = LazyCell::new(|| cache_users(users));
         for name in names_in(&venvs) {
             let bytes = measure::charged_bytes(&venvs.join(&name), per_file, stop);
-            if let Some(attempt) = venv_users.get(&name) {
+            if let Some(attempt) = cache_users.get(OsStr::new(&name)) {
                 charge(*attempt, bytes);
             } else if let Some((tenant, _)) = name.rsplit_once('.') {
                 let usage = tenants.entry(Owner::Tenant(tenant.to_owned())).or_default();
                 usage.finished.push((bytes, Leftover::Venv(name)));
+            }
+        }
+        for entry in cache_entries(&self.data_dir.join(LAYERS)) {
+            if let Some(attempt) = cache_users.get(entry.path.file_name().unwrap_or_default()) {
+                charge(*attempt, entry.bytes);
+            } else {
+                let usage = tenants.entry(Owner::Tenant(entry.tenant)).or_default();
+                usage.finished.push((entry.bytes, Leftover::Layer(entry.path)));
             }
         }
         for (attempt, bytes) in attempts {
@@ -377,7 +416,7 @@ pub(crate) fn evictions(actions: &Actions) -> Input {
         match leftover {
             Leftover::Logs(attempt) => attempts.push(*attempt),
             Leftover::Upload(name) => uploads.push(name.clone()),
-            Leftover::RunDir(_) | Leftover::Venv(_) | Leftover::WorkFiles(_) => {}
+            Leftover::RunDir(_) | Leftover::Venv(_) | Leftover::Layer(_) | Leftover::WorkFiles(_) => {}
         }
     }
     Input::EvictForQuota { attempts, uploads }
@@ -400,15 +439,16 @@ pub(crate) async fn watch(data_dir: PathBuf, on_drop: impl Fn()) {
     }
 }
 
-/// Returns one running attempt for each Python environment in use, by the environment's name.
-fn venv_users(users: &DiskUsers) -> BTreeMap<String, AttemptHandle> {
-    let running = users.attempts.iter().filter(|(_, dir)| !dir.join(EXIT_FILE).exists());
-    running
-        .filter_map(|(attempt, dir)| {
-            let entry = LaunchSpec::read(&dir.join(LAUNCH_SPEC_FILE)).ok()??.venv?.entry;
-            Some((entry.file_name()?.to_str()?.to_owned(), *attempt))
-        })
-        .collect()
+/// Returns one running attempt for each Python environment and layer in use, by the name of its cache entry.
+fn cache_users(users: &DiskUsers) -> BTreeMap<OsString, AttemptHandle> {
+    let mut found = BTreeMap::new();
+    for (attempt, dir) in users.attempts.iter().filter(|(_, dir)| !dir.join(EXIT_FILE).exists()) {
+        let Ok(Some(spec)) = LaunchSpec::read(&dir.join(LAUNCH_SPEC_FILE)) else { continue };
+        let layers = spec.container().into_iter().flat_map(|container| &container.layers);
+        let entries = layers.chain(spec.venv.as_ref().map(|venv| &venv.entry));
+        found.extend(entries.filter_map(|entry| Some((entry.file_name()?.to_owned(), *attempt))));
+    }
+    found
 }
 
 fn names_in(dir: &Path) -> impl Iterator<Item = String> {
@@ -436,7 +476,12 @@ mod tests {
         create("b.large", 2 << 20, 0);
         let in_use = create("c.used", 2 << 20, 2);
         in_use.lock_shared().unwrap();
-        let settings = Settings { tenant: Some(1 << 20), reserve: Some(0), venv_retention: Some(hour) };
+        let settings = Settings {
+            tenant: Some(1 << 20),
+            reserve: Some(0),
+            venv_retention: Some(hour),
+            ..Settings::default()
+        };
         let run_dirs = RunDirs::new(home.path().join("runs"));
         let mut quotas = DiskQuotas::open(settings, home.path().to_owned(), run_dirs, true, &Registry::new());
         let users = DiskUsers::default();
@@ -472,7 +517,7 @@ mod tests {
             blocked: BTreeMap::new(),
             blocked_still_writing: false,
         };
-        let settings = Settings { tenant: Some(1 << 20), reserve: Some(0), venv_retention: None };
+        let settings = Settings { tenant: Some(1 << 20), reserve: Some(0), ..Settings::default() };
         let run_dirs = RunDirs::new(home.path().join("runs"));
         let mut quotas = DiskQuotas::open(settings, home.path().to_owned(), run_dirs, true, &Registry::new());
         let actions = quotas.evaluate(&users, &|| false);

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use berth_executors::docker::engine_dirs;
-use berth_shim::{TASK_DIR, TMP_DIR};
+use berth_shim::record::EXIT_FILE;
+use berth_shim::{TASK_DIR, TMP_DIR, WRITABLE_LAYER_DIR};
 use berth_types::id::AttemptHandle;
 
 /// Maximum walk depth. A walk holds one open directory per level.
@@ -25,7 +26,7 @@ pub(crate) fn attempt_usage(
     let deleted = deleted_and_open(attempts);
     let measure = |(attempt, dir): &(AttemptHandle, PathBuf)| {
         let open: u64 = deleted.range((*attempt, 0)..=(*attempt, u64::MAX)).map(|(_, bytes)| bytes).sum();
-        let dirs = engine_dirs(dir).into_iter().chain([dir.join(TASK_DIR)]);
+        let dirs = engine_dirs(dir).into_iter().chain([dir.join(TASK_DIR), dir.join(WRITABLE_LAYER_DIR)]);
         (*attempt, dirs.map(|dir| charged_bytes(&dir, per_file, stop)).fold(open, u64::saturating_add))
     };
     attempts.iter().map(measure).collect()
@@ -35,7 +36,10 @@ pub(crate) fn attempt_usage(
 /// logs and records.
 pub(crate) fn log_usage(dir: &Path, per_file: u64, stop: &impl Fn() -> bool) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let own = entries.filter(|entry| entry.file_name() != TASK_DIR);
+    // A shim that was killed has left its container's layer, which is then deleted with the logs.
+    let is_live_layer =
+        |entry: &fs::DirEntry| entry.file_name() == WRITABLE_LAYER_DIR && !dir.join(EXIT_FILE).exists();
+    let own = entries.filter(|entry| entry.file_name() != TASK_DIR && !is_live_layer(entry));
     own.map(|entry| charged_bytes(&entry.path(), per_file, stop)).fold(per_file, u64::saturating_add)
 }
 
@@ -77,12 +81,27 @@ fn deleted_and_open(attempts: &[(AttemptHandle, PathBuf)]) -> BTreeMap<(AttemptH
     // Use readlink, because a stat would access the file's mount, which may hang.
     let is_deleted =
         |open: &PathBuf| fs::read_link(open).is_ok_and(|to| to.to_string_lossy().ends_with(" (deleted)"));
-    let mut files = BTreeMap::new();
+
+    // A container's process can change its root directory, but not its mount namespace.
+    let mut namespaces = BTreeMap::new();
+    let mut processes = Vec::new();
     for process in list(Path::new("/proc")).take_while(|_| !by_tmp.is_empty()) {
-        let owner = identity(process.join("root/tmp")).and_then(|tmp| by_tmp.get_key_value(&tmp));
-        let Some(((disk, _), attempt)) = owner else { continue };
+        let Ok(namespace) = fs::read_link(process.join("ns/mnt")) else { continue };
+        if let Some(((disk, _), attempt)) =
+            identity(process.join("root/tmp")).and_then(|tmp| by_tmp.get_key_value(&tmp))
+        {
+            // The files in a container's writable layer have the device number of its root.
+            let layer = identity(process.join("root/.")).map(|(device, _)| device);
+            namespaces.entry(namespace.clone()).or_insert((*attempt, [Some(*disk), layer]));
+        }
+        processes.push((process, namespace));
+    }
+
+    let mut files = BTreeMap::new();
+    for (process, namespace) in processes {
+        let Some((attempt, devices)) = namespaces.get(&namespace) else { continue };
         let open = list(&process.join("fd")).filter(is_deleted).flat_map(fs::metadata);
-        let own = open.filter(|file| file.nlink() == 0 && file.dev() == *disk);
+        let own = open.filter(|file| file.nlink() == 0 && devices.contains(&Some(file.dev())));
         files.extend(own.map(|file| ((*attempt, file.ino()), allocated_bytes(&file))));
     }
     files

@@ -9,6 +9,7 @@ mod tests;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use berth_types::id::AttemptHandle;
@@ -44,6 +45,8 @@ pub(crate) enum Leftover {
     Upload(String),
     /// A cached Python environment, by name.
     Venv(String),
+    /// An entry of the cache of images.
+    Layer(PathBuf),
 }
 
 /// Operator settings for sharing the data directory's disk among tenants.
@@ -55,6 +58,10 @@ pub struct Settings {
     pub reserve: Option<u64>,
     /// How long an unused Python environment is kept. `None` means until its space is needed.
     pub venv_retention: Option<Duration>,
+    /// The same for an unused layer of the sandbox's images.
+    pub image_retention: Option<Duration>,
+    /// The bytes of layers beyond which unused ones are evicted.
+    pub image_bytes_max: Option<u64>,
 }
 
 /// Current disk pressure.

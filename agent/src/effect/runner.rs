@@ -3,7 +3,7 @@
 //! It may block on a disk, a container engine or an executor's full queue, but nothing blocks on it. While it
 //! is busy, the driver accumulates effects into the next batch.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use berth_executors::executor::{self, Executor};
@@ -33,7 +33,7 @@ pub struct Paths {
 /// The journal and the executors of an agent.
 pub struct EffectRunner<D> {
     journal: Journal<D>,
-    executors: BTreeMap<ExecutorKind, Box<dyn Executor>>,
+    executors: Vec<Box<dyn Executor>>,
     paths: Paths,
     /// A fencing token that could not be written because the disk was full or file descriptors ran out, along
     /// with the reason.
@@ -42,7 +42,8 @@ pub struct EffectRunner<D> {
 
 impl<D> std::fmt::Debug for EffectRunner<D> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let kinds: Vec<ExecutorKind> = self.executors.keys().copied().collect();
+        let kinds: Vec<ExecutorKind> =
+            self.executors.iter().flat_map(|executor| executor.kinds()).copied().collect();
         f.debug_struct("EffectRunner").field("executors", &kinds).finish_non_exhaustive()
     }
 }
@@ -50,12 +51,11 @@ impl<D> std::fmt::Debug for EffectRunner<D> {
 impl<D: Disk> EffectRunner<D> {
     /// Creates a runner. The executors must already have recovered their attempts.
     pub fn new(journal: Journal<D>, executors: Vec<Box<dyn Executor>>, paths: Paths) -> EffectRunner<D> {
-        let executors = executors.into_iter().map(|executor| (executor.kind(), executor)).collect();
         EffectRunner { journal, executors, paths, unpersisted_fence: None }
     }
 
     pub fn executors(&mut self) -> impl Iterator<Item = &mut Box<dyn Executor>> {
-        self.executors.values_mut()
+        self.executors.iter_mut()
     }
 
     /// Returns the disk, so that the simulation can reuse it after a crash.
@@ -89,7 +89,7 @@ impl<D: Disk> EffectRunner<D> {
                 Effect::RecordState { name, state } if state.stop.is_none() && ended.contains(&name) => {}
                 Effect::PersistFence(_) => {}
                 Effect::SetHome(home) => {
-                    self.executors.values_mut().for_each(|executor| executor.on_registered(home));
+                    self.executors.iter_mut().for_each(|executor| executor.on_registered(home));
                 }
                 Effect::RecordAck(up_to) => self.journal.record_ack(up_to)?,
                 Effect::Start(assignments) => {
@@ -198,7 +198,7 @@ impl<D: Disk> EffectRunner<D> {
         if let Err(error) = self.journal.self_test() {
             return Some(format!("cannot write to the node's disk: {error}"));
         }
-        self.executors.values_mut().find_map(|executor| executor.self_test().err())
+        self.executors.iter_mut().find_map(|executor| executor.self_test().err())
     }
 
     fn start(&mut self, assignment: &Assignment) {
@@ -210,7 +210,7 @@ impl<D: Disk> EffectRunner<D> {
 
     /// Calls the executor for `kind`. The supervisor only requests executors that exist on this node.
     fn with_executor(&mut self, kind: ExecutorKind, call: impl FnOnce(&mut dyn Executor)) {
-        if let Some(executor) = self.executors.get_mut(&kind) {
+        if let Some(executor) = self.executors.iter_mut().find(|executor| executor.kinds().contains(&kind)) {
             call(&mut **executor);
         }
     }

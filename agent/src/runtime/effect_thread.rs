@@ -93,7 +93,9 @@ impl EffectThread {
     }
 
     fn executors(&mut self) -> impl Iterator<Item = &mut Box<dyn Executor>> {
-        self.effect_runner.executors().filter(|executor| self.enabled.contains(&executor.kind()))
+        self.effect_runner
+            .executors()
+            .filter(|executor| executor.kinds().iter().any(|kind| self.enabled.contains(kind)))
     }
 
     fn offers(&mut self) -> Vec<(ExecutorKind, Health)> {
@@ -113,8 +115,11 @@ impl EffectThread {
 
     /// Collects orphans from the executors and reports them to the driver.
     fn sweep(&mut self) {
-        let seen: Vec<_> =
-            self.effect_runner.executors().map(|executor| (executor.kind(), executor.orphans())).collect();
+        let seen: Vec<_> = self
+            .effect_runner
+            .executors()
+            .map(|executor| (executor.kinds()[0], executor.orphans()))
+            .collect();
         for (kind, names) in seen {
             self.send(Request::Input(Box::new(Input::Orphans(kind, names))));
         }

@@ -420,8 +420,8 @@ struct BlockingExecutor {
 }
 
 impl Executor for BlockingExecutor {
-    fn kind(&self) -> ExecutorKind {
-        ExecutorKind::Fake
+    fn kinds(&self) -> &'static [ExecutorKind] {
+        &[ExecutorKind::Fake]
     }
 
     fn health(&self) -> Health {

@@ -8,11 +8,12 @@ use berth_agent::journal;
 use berth_daemon::open_files;
 use berth_executors::devices::Devices;
 use berth_executors::discovery::Registry;
-use berth_executors::docker::{self, DisconnectConfig, DockerExecutor, ImageConfig, VolumeConfig};
-use berth_executors::exec::{self, ExecExecutor, IsolationChoice};
+use berth_executors::docker::{self, DisconnectConfig, ImageConfig, VolumeConfig};
+use berth_executors::exec::{self, IsolationChoice};
 use berth_executors::executor::{self, EventSink, Executor, Isolation};
 use berth_executors::fake::{FakeExecutor, World};
 use berth_executors::networks::Firewall;
+use berth_executors::runtimes::{self, Runtimes};
 use berth_executors::secrets::Secrets;
 use berth_shim::process::Process;
 use berth_shim::record::LogSizes;
@@ -32,8 +33,6 @@ const ROOT: &str = "root";
 const VOLUME_MOUNTS: &str = "places";
 /// Directory under the agent's data directory that records pulled images.
 const IMAGES: &str = "images";
-/// Directory under the agent's data directory that holds the unpacked images of `exec` tasks.
-const UNPACKED: &str = "unpacked";
 /// Directory under the agent's data directory that records which devices are assigned to which attempts.
 const DEVICES: &str = "devices";
 
@@ -51,8 +50,8 @@ pub(super) struct Node<'a> {
 /// Creates executors. If an executor's engine is missing, the executor is still created and reports itself as
 /// unavailable.
 pub(super) struct ExecutorFactory {
-    exec: exec::Config,
-    docker: docker::Config,
+    runtimes: runtimes::Config,
+    has_fake: bool,
     sink: EventSink,
 }
 
@@ -65,31 +64,35 @@ impl ExecutorFactory {
         end_with: Option<Process>,
         sink: EventSink,
     ) -> Result<ExecutorFactory, Failure> {
-        Ok(ExecutorFactory {
-            exec: exec_config(node, end_with)?,
-            docker: docker_config(node, journal)?,
-            sink,
-        })
+        let is_enabled = |kind: &ExecutorKind| node.config.executors.iter().any(|name| name == kind.as_str());
+        let runtimes = runtimes::Config {
+            kinds: [ExecutorKind::Exec, ExecutorKind::Container].into_iter().filter(is_enabled).collect(),
+            sandbox: exec_config(node, end_with)?,
+            engine: docker_config(node, journal)?,
+            layers: std::path::absolute(node.config.data_dir.join(journal::LAYERS))?,
+        };
+        Ok(ExecutorFactory { runtimes, has_fake: is_enabled(&ExecutorKind::Fake), sink })
     }
 
     /// Creates the configured executors.
-    pub(super) fn create_all(&self, config: &config::Agent) -> Vec<Box<dyn Executor>> {
-        let kind = |name: &String| match name.as_str() {
-            "container" => ExecutorKind::Container,
-            "fake" => ExecutorKind::Fake,
-            // Validation rules out any other name.
-            _ => ExecutorKind::Exec,
-        };
-        config.executors.iter().map(|name| self.create(kind(name))).collect()
+    pub(super) fn create_all(&self) -> Vec<Box<dyn Executor>> {
+        let kinds = self
+            .runtimes
+            .kinds
+            .first()
+            .copied()
+            .into_iter()
+            .chain(self.has_fake.then_some(ExecutorKind::Fake));
+        kinds.map(|kind| self.create(kind)).collect()
     }
 
+    /// Creates the executor for a kind. All real kinds share one, so it must be created only once.
     pub(super) fn create(&self, kind: ExecutorKind) -> Box<dyn Executor> {
         let sink = self.sink.clone();
         match kind {
-            ExecutorKind::Exec | ExecutorKind::Transfer => {
-                Box::new(ExecExecutor::new(self.exec.clone(), sink))
+            ExecutorKind::Exec | ExecutorKind::Transfer | ExecutorKind::Container => {
+                Box::new(Runtimes::new(self.runtimes.clone(), sink))
             }
-            ExecutorKind::Container => Box::new(DockerExecutor::new(self.docker.clone(), sink)),
             ExecutorKind::Fake => Box::new(FakeExecutor::real_time(World::real_time(), sink)),
         }
     }
@@ -127,6 +130,7 @@ fn docker_config(node: &Node<'_>, journal: JournalId) -> Result<docker::Config, 
             staging_dir: std::path::absolute(config.data_dir.join(VOLUME_MOUNTS))?,
         },
         uploads: std::path::absolute(config.data_dir.join(journal::UPLOADS))?,
+        trash: config.data_dir.join(berth_agent::disk::TRASH),
         agent: journal.to_string(),
         node: name.to_owned(),
         log: LogSizes::default(),
@@ -151,7 +155,6 @@ fn exec_config(node: &Node<'_>, end_with: Option<Process>) -> Result<exec::Confi
         devices: devices(config),
         volumes: std::path::absolute(config.data_dir.join(journal::VOLUMES))?,
         uploads: std::path::absolute(config.data_dir.join(journal::UPLOADS))?,
-        unpacked: std::path::absolute(config.data_dir.join(UNPACKED))?,
         python: python_config(config)?,
         end_with,
         // Only the agent needs the raised open file limit. Tasks get the original limit.
@@ -177,10 +180,14 @@ fn python_config(config: &config::Agent) -> Result<exec::PythonConfig, Failure> 
     })
 }
 
+fn exec_health(executors: &[Box<dyn Executor>]) -> Option<executor::Health> {
+    let mut offers = executors.iter().flat_map(|executor| executor.offered_kinds());
+    offers.find_map(|(kind, health)| (kind == ExecutorKind::Exec).then_some(health))
+}
+
 /// Warnings about reduced isolation of `exec` tasks; empty if there are none.
 pub(super) fn isolation_warnings(executors: &[Box<dyn Executor>]) -> Vec<String> {
-    let exec = executors.iter().filter(|executor| executor.kind() == executor::Kind::Exec);
-    let missing = exec.filter_map(|exec| match exec.health() {
+    let missing = exec_health(executors).into_iter().filter_map(|health| match health {
         executor::Health::Ready { missing, .. } if missing.is_empty() => None,
         executor::Health::Ready { detail, .. } => Some(detail),
         executor::Health::Unavailable { reason } => Some(format!("exec tasks cannot run: {reason}")),
@@ -194,8 +201,7 @@ pub(super) fn rootless_summary(executors: &[Box<dyn Executor>]) -> Option<String
     if nix::unistd::geteuid().is_root() {
         return None;
     }
-    let exec = executors.iter().find(|executor| executor.kind() == executor::Kind::Exec)?;
-    let executor::Health::Ready { missing, .. } = exec.health() else { return None };
+    let executor::Health::Ready { missing, .. } = exec_health(executors)? else { return None };
     let features = [
         (Isolation::Cgroups, "resource limits"),
         (Isolation::Sandbox, "a sandbox"),

@@ -8,20 +8,18 @@ use std::process::ExitCode;
 use nix::unistd::setsid;
 
 use crate::disconnect::containers::{self, MONITOR_FLAG};
-use crate::record::VolumeSpec;
 use crate::sandbox::probe::Probe;
-use crate::sandbox::{idmap, seccomp};
+use crate::sandbox::seccomp;
 use crate::supervisor::fork_server::{self, FORK_SERVER_FLAG};
 use crate::supervisor::lifecycle::run_shim;
-use crate::{SHIM, exec, fence, sys};
+use crate::{EngineMount, SHIM, exec, fence, image, sys};
 
 /// Runs the shim as a probe that tests which isolation features are available. Passed instead of the usual
 /// attempt directory argument, and followed by an empty directory for task root file systems and, optionally,
 /// a v2 cgroup to test with. The exit code encodes a [`Probe`].
 pub const PROBE: &str = "--probe";
 /// Runs the shim as a helper that creates an ID-mapped mount of a volume for a container engine. Passed
-/// instead of the usual attempt directory argument, and followed by the source, the mount point, the UID and
-/// the GID. For a host directory, a final argument gives the owner to map to that user.
+/// instead of the usual attempt directory argument, and followed by an [`EngineMount`] as JSON.
 pub const VOLUME: &str = "--volume";
 
 /// Returns true if this process was started as a shim. Call this first in `main`.
@@ -44,6 +42,9 @@ pub fn main(args: &[OsString]) -> ExitCode {
         // Compile the seccomp filter once here, so that every forked shim inherits it.
         seccomp::program();
         return if fork_server::run(run_shim).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
+    if dir == image::IMAGE_FLAG {
+        return image::serve();
     }
     if dir == VOLUME {
         return mount_volume(&args[3..]);
@@ -74,15 +75,11 @@ pub fn main(args: &[OsString]) -> ExitCode {
 }
 
 fn mount_volume(args: &[OsString]) -> ExitCode {
-    let (from, at, user, group, owner) = match args {
-        [from, at, user, group] => (from, at, user, group, None),
-        [from, at, user, group, owner] => (from, at, user, group, Some(owner)),
-        _ => return ExitCode::from(2),
+    let [request] = args else { return ExitCode::from(2) };
+    let Ok(mount) = serde_json::from_slice::<EngineMount>(request.as_encoded_bytes()) else {
+        return ExitCode::from(2);
     };
-    let number = |text: &OsString| text.to_str().and_then(|text| text.parse().ok());
-    let (Some(user), Some(group)) = (number(user), number(group)) else { return ExitCode::from(2) };
-    let spec = VolumeSpec { source: from.into(), target: at.into(), read_only: false };
-    match idmap::mount_for_user(&spec, user, group, owner.and_then(number)) {
+    match mount.create() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let _ = writeln!(io::stderr(), "{error}");

@@ -23,13 +23,14 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl::{set_pdeathsig, set_thp_disable};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use nix::sys::signal::{Signal, kill};
-use nix::sys::stat::Mode;
+use nix::sys::signal::{SigSet, Signal, kill};
+use nix::sys::stat::{Mode, fchmod};
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout, pipe2, write};
 
 use crate::disconnect::DisconnectTimeout;
 use crate::record::{FailureSource, FileSpec, LaunchSpec, StopSpec};
+use crate::sandbox::container::{Reservation, ports};
 use crate::sandbox::warm::WarmSandbox;
 use crate::sandbox::{self, Sandbox, Step, init};
 use crate::supervisor::control::{Reply, Request, Server};
@@ -51,7 +52,7 @@ pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 /// Interval for checking stop requests and the disconnect timeout during downloads.
 const POLL_INTERVAL_MS: u16 = 500;
 /// Maximum length of a child's error message, in bytes.
-const FAILURE_TEXT_MAX: u64 = 4_096;
+const FAILURE_TEXT_MAX: u16 = 4_096;
 
 /// A running task.
 #[derive(Debug)]
@@ -65,6 +66,8 @@ pub(crate) struct Task {
     pub(crate) status: Option<File>,
     /// True if the child is a preloader. It acts as the init, but stays alive after it has reported on `status`.
     pub(crate) is_preloader: bool,
+    /// Set if the task runs an image.
+    pub(crate) reservation: Option<Reservation>,
 }
 
 /// A failure to start a task. The message is shown to the user.
@@ -82,8 +85,10 @@ pub(crate) enum Error {
     /// A volume could not be set up. The inner error already has a complete message.
     #[error("{0}")]
     Volume(io::Error),
-    #[error("cannot mount the task's image and volumes (their paths must not contain symlinks): {0}")]
+    #[error("cannot mount the task's volumes (their paths must not contain symlinks): {0}")]
     Root(Errno),
+    #[error("cannot publish the container's ports: {0}")]
+    Ports(io::Error),
     #[error("cannot write the task's files: {0}")]
     Files(io::Error),
     #[error("cannot open the cache of Python environments: {0}")]
@@ -95,7 +100,7 @@ pub(crate) enum Error {
     #[error("cannot read the task's secrets: {0}")]
     Secrets(io::Error),
     #[error("{}", .0.text)]
-    Fetch(download::Failure),
+    Explained(download::Failure),
     /// Names the text instead of quoting it, because it may contain a secret.
     #[error("{0} contains a NUL character; pass such a value in a file")]
     Nul(String),
@@ -110,11 +115,13 @@ pub(crate) enum Error {
 impl Error {
     pub(crate) fn failure_source(&self) -> FailureSource {
         match self {
-            Error::NotInPath { .. } | Error::NotVisible(_) | Error::Volume(_) | Error::Root(_) => {
-                FailureSource::MissingProgram
-            }
-            Error::Fetch(failure) if failure.retry_elsewhere => FailureSource::MissingProgram,
-            Error::Fetch(_)
+            Error::NotInPath { .. }
+            | Error::NotVisible(_)
+            | Error::Volume(_)
+            | Error::Root(_)
+            | Error::Ports(_) => FailureSource::MissingProgram,
+            Error::Explained(failure) if failure.retry_elsewhere => FailureSource::MissingProgram,
+            Error::Explained(_)
             | Error::RunDir(run_dir::Error::Gone(_))
             | Error::VenvBuild(_)
             | Error::Preload(_)
@@ -185,6 +192,8 @@ struct Prepared<'a> {
     failure: OwnedFd,
     status: Option<OwnedFd>,
     stop: StopSpec,
+    /// If true, the program in `args` is a container's own init.
+    is_container: bool,
     open_files: Option<u64>,
     /// The `tasks` files of the v1 cgroups that the child joins.
     v1_tasks_files: Vec<File>,
@@ -208,6 +217,10 @@ pub(crate) fn launch(
         let what = what.to_owned();
         move |source: io::Error| Error::Prepare { what, source }
     };
+    ports::forward(spec).map_err(Error::Ports)?;
+    let reservation = spec.container().map(Reservation::acquire).transpose();
+    let reservation = reservation.map_err(prepare("reserve the container's IDs and layers"))?;
+
     let (stdout, stdout_end) = output_pipe(spec)?;
     let (stderr, stderr_end) = output_pipe(spec)?;
     let (failure, failure_end) = pipe().map_err(prepare("create a pipe"))?;
@@ -220,13 +233,15 @@ pub(crate) fn launch(
     let unified = spec.cgroups.unified.as_deref();
     let cgroup = unified.map(open_dir).transpose().map_err(prepare("open the cgroup"))?;
     let work_dir = dir.join(WORK_DIR);
-    let sandbox = Sandbox::plan(spec, dir, warm).map_err(|error| match error.kind() {
-        io::ErrorKind::InvalidInput => Error::Volume(error),
-        _ => prepare("prepare the layout of the task's root file system")(error),
-    })?;
+    let sandbox =
+        Sandbox::plan(spec, dir, warm, reservation.as_ref()).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidInput => Error::Volume(error),
+            _ => prepare("prepare the layout of the task's root file system")(error),
+        })?;
     let is_preloader = warm.is_some() && spec.preload.is_some();
-    let start_dir =
-        if is_preloader && spec.project.is_none() { PathBuf::from("/") } else { spec.work_dir(dir) };
+    // A container's init enters the working directory itself.
+    let starts_in_root = reservation.is_some() || (is_preloader && spec.project.is_none());
+    let start_dir = if starts_in_root { PathBuf::from("/") } else { spec.work_dir(dir) };
     let prepared = Prepared {
         args: ExecArgs::new(spec, &resolve_program(spec, &work_dir, sandbox.as_ref())?, &start_dir)?,
         null: OpenOptions::new()
@@ -240,6 +255,7 @@ pub(crate) fn launch(
         failure: failure_end,
         status: status_end,
         stop: spec.stop,
+        is_container: reservation.is_some(),
         open_files: spec.open_files,
         v1_tasks_files: open_v1_tasks_files(spec).map_err(prepare("open the cgroup"))?,
         sandbox,
@@ -264,17 +280,17 @@ pub(crate) fn launch(
     }))?);
     // Close our copies of the child's pipe ends, so that EOF on the failure pipe means that exec succeeded.
     drop(prepared);
-    if let Some(reason) = wait_for_downloads(&failure, spec, control) {
+    if let Some(reason) = wait_for_files(&failure, spec, control) {
         let _ = kill(child, Signal::SIGKILL);
         let _ = waitpid(child, None);
-        return Err(Error::Fetch(download::Failure { text: reason.to_owned(), retry_elsewhere: true }));
+        return Err(Error::Explained(download::Failure { text: reason.to_owned(), retry_elsewhere: true }));
     }
     if let Some(error) = read_failure(failure, spec) {
         // This does not block for long, because the child exits right after reporting its failure.
         let _ = waitpid(child, None);
         return Err(error);
     }
-    Ok(Task { child, stdout, stderr, status, is_preloader })
+    Ok(Task { child, stdout, stderr, status, is_preloader, reservation })
 }
 
 /// Creates a pipe for a task's output. Returns the shim's non-blocking end and the task's end.
@@ -285,6 +301,10 @@ pub(crate) fn output_pipe(spec: &LaunchSpec) -> Result<(File, OwnedFd), Error> {
         // The task's user must own the pipe to open `/dev/stdout` and `/dev/stderr`.
         if let Some(user) = spec.sandbox.as_ref().and_then(|sandbox| sandbox.user) {
             fchown(&writer, Some(user), Some(user))?;
+        }
+        // So must any user that a container switches to.
+        if spec.container().is_some() {
+            fchmod(&writer, Mode::from_bits_truncate(0o622))?;
         }
         Ok((File::from(reader), writer))
     };
@@ -328,6 +348,11 @@ impl Prepared<'_> {
             None if self.status.is_some() => sandbox::prepare_mounts(),
             None => {}
         }
+        if let Some(sandbox) = &self.sandbox
+            && self.is_container
+        {
+            return self.exec_container(sandbox);
+        }
         if !self.fetch() {
             return Ok(127);
         }
@@ -339,6 +364,26 @@ impl Prepared<'_> {
         })
         .map_err(fork)?;
         Ok(init::run(Pid::from_raw(task), self.stop, status.as_fd(), self.null.as_fd()))
+    }
+
+    /// Mounts the image, and replaces this process with the container's init. Returns only on failure.
+    fn exec_container(&self, sandbox: &Sandbox<'_>) -> Result<i32, (Step, Errno)> {
+        reset_inherited_limits(self.open_files);
+        if let Err(error) = sandbox.enter_image() {
+            self.explain(&error.to_string(), error.depends_on_node());
+            return Ok(127);
+        }
+        sandbox::enter(&self.args.work_dir, Some(sandbox.security()))?;
+
+        // Changing the user has cleared the parent-death signal.
+        let _ = set_pdeathsig(Signal::SIGKILL);
+        if self.shim_is_gone() {
+            return Ok(1);
+        }
+
+        // PID 1 would discard a request to stop that arrives before the init waits for it.
+        SigSet::all().thread_block().map_err(|errno| (Step::Session, errno))?;
+        Err((Step::Exec, self.args.exec()))
     }
 
     /// Downloads the task's files in a child that runs as the task's user. Returns false after reporting a
@@ -359,16 +404,14 @@ impl Prepared<'_> {
             let _ = set_pdeathsig(Signal::SIGKILL);
             sys::set_variables(&self.proxies);
             let Err(failure) = download::download_all(&self.downloads) else { return 0 };
-            self.report(Step::Fetch, if failure.retry_elsewhere { Errno::EAGAIN } else { Errno::EINVAL });
-            let _ = write(&self.failure, failure.text.as_bytes());
+            self.explain(&failure.text, failure.retry_elsewhere);
             1
         });
         match child.map(|child| waitpid(Pid::from_raw(child), None)) {
             Ok(Ok(WaitStatus::Exited(_, code))) => code == 0,
             // The download process was killed, possibly for exceeding the task's memory limit.
             _ => {
-                self.report(Step::Fetch, Errno::EINVAL);
-                let _ = write(&self.failure, b"the process that downloads the task's files was killed");
+                self.explain("the process that downloads the task's files was killed", false);
                 false
             }
         }
@@ -381,6 +424,12 @@ impl Prepared<'_> {
             Ok(()) => (Step::Exec, self.args.exec()),
             Err(error) => error,
         }
+    }
+
+    fn explain(&self, message: &str, retry_elsewhere: bool) {
+        self.report(Step::Explained, if retry_elsewhere { Errno::EAGAIN } else { Errno::EINVAL });
+        // The shim reads no more than this, and a longer write could block.
+        let _ = write(&self.failure, &message.as_bytes()[..message.len().min(FAILURE_TEXT_MAX.into())]);
     }
 
     fn report(&self, step: Step, errno: Errno) {
@@ -410,11 +459,12 @@ pub(crate) fn reset_inherited_limits(open_files: Option<u64>) {
     }
 }
 
-/// Waits until the child reports a failure or calls exec. Downloads can be slow, so the task may be stopped
+/// Waits until the child reports a failure or calls exec. Downloading files or filling a volume can be slow,
+/// so the task may be stopped
 /// or its disconnect timeout may expire in the meantime. In that case the task must not start, and this
 /// function returns the reason.
-fn wait_for_downloads(failure: &OwnedFd, spec: &LaunchSpec, control: &mut Server) -> Option<&'static str> {
-    if !spec.files.iter().any(FileSpec::is_download) {
+fn wait_for_files(failure: &OwnedFd, spec: &LaunchSpec, control: &mut Server) -> Option<&'static str> {
+    if spec.container().is_none() && !spec.files.iter().any(FileSpec::is_download) {
         return None;
     }
     let mut timeout =
@@ -453,20 +503,21 @@ fn read_failure(failure: OwnedFd, spec: &LaunchSpec) -> Option<Error> {
         Some(Step::Fork) => "fork in the new namespace".to_owned(),
         Some(Step::WorkDir) => format!("enter the working directory `{WORK_DIR}`"),
         Some(Step::Exec) => return Some(Error::Exec { program: spec.command[0].clone(), errno }),
-        // The image or a volume is the likely cause, so waiting for the node to recover would not help.
-        Some(Step::Root)
-            if spec.sandbox.iter().any(|sandbox| sandbox.image.is_some() || !sandbox.volumes.is_empty()) =>
-        {
+        // A volume is the likely cause, so waiting for the node to recover would not help.
+        Some(Step::Root) if spec.sandbox.iter().any(|sandbox| !sandbox.volumes.is_empty()) => {
             return Some(Error::Root(errno));
         }
         Some(Step::Root) => "build the task's root file system".to_owned(),
         Some(Step::User) => "switch to the task's user".to_owned(),
         Some(Step::Seccomp) => "install the seccomp filter".to_owned(),
-        Some(Step::Fetch) => {
+        Some(Step::Explained) => {
             let mut text = Vec::new();
-            let _ = failure.take(FAILURE_TEXT_MAX).read_to_end(&mut text);
+            let _ = failure.take(FAILURE_TEXT_MAX.into()).read_to_end(&mut text);
             let text = String::from_utf8_lossy(&text).into_owned();
-            return Some(Error::Fetch(download::Failure { text, retry_elsewhere: errno == Errno::EAGAIN }));
+            return Some(Error::Explained(download::Failure {
+                text,
+                retry_elsewhere: errno == Errno::EAGAIN,
+            }));
         }
         Some(Step::Session) | None => "prepare the task's process".to_owned(),
     };

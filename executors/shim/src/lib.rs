@@ -1,4 +1,4 @@
-//! The shim: a small process that supervises one `exec` attempt and outlives the agent.
+//! The shim: a small process that supervises one sandboxed attempt and outlives the agent.
 //!
 //! ```text
 //! agent --order.rec on stdin--> shim --clone--> init (PID 1 in a new namespace) --fork--> task
@@ -15,7 +15,7 @@
 //! still has a shim. The shim exits once `exit.rec` is on disk. For a task array, it may instead release the
 //! lock and wait for the next task.
 //!
-//! Containers have no shim. One process per node, [`disconnect::containers`], enforces their disconnect
+//! Docker's containers have no shim. One process per node, [`disconnect::containers`], enforces their disconnect
 //! timeouts even when no agent is running. [`fence`] kills lock holders of both kinds.
 //!
 //! The agent uses this crate to read the shims' state: see [`record`], [`log`], [`cgroup`] and
@@ -26,12 +26,14 @@
 
 #![deny(unsafe_code)]
 
+pub mod cache;
 pub mod cgroup;
 pub mod clock;
 pub mod disconnect;
 mod entry;
 pub mod exec;
 pub mod fence;
+pub mod image;
 pub mod launch;
 pub mod log;
 mod preload;
@@ -48,7 +50,9 @@ pub mod venv;
 pub use entry::{PROBE, VOLUME, is_shim, main};
 pub use launch::{DEFAULT_PATH, INPUTS_DIR, OUTPUT_FILE, WORK_DIR};
 pub use progress::socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX, bind as hear_at, drain_datagrams};
-pub use sandbox::idmap::VOLUME_OWNER;
+pub use sandbox::container::WRITABLE_LAYER_DIR;
+pub use sandbox::idmap::{EngineMount, EngineMountKind};
+pub use sandbox::ids::{LargeIds, Owner, SMALL_IDS, UnusableId, VOLUME_OWNER};
 pub use sandbox::probe::{KERNEL_MIN, Probe};
 pub use sandbox::rootfs::{TASK_DIR, TMP_DIR};
 

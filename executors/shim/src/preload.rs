@@ -53,7 +53,7 @@ pub(crate) struct Preloader {
     pid: Pid,
     process: Pidfd,
     socket: File,
-    /// The mounts of the current task.
+    /// The mounts of the current task, or of the cgroups during the imports.
     mounts: TaskMounts,
     /// The bytes that the preloader has allocated in the cgroups of earlier tasks. The kernel does not move that charge
     /// with the process, so the shim deducts it from each task's limit.
@@ -86,7 +86,7 @@ impl Preloader {
             pid: imports.child,
             process: Pidfd::of_child(imports.child.as_raw()).map_err(failed)?,
             socket,
-            mounts: TaskMounts::default(),
+            mounts: TaskMounts::cgroups(task).map_err(failed)?,
             memory: 0,
             initial_memory: None,
             kernel_memory: 0,
@@ -130,15 +130,15 @@ impl Preloader {
         let (stderr, stderr_end) = launch::output_pipe(task)?;
         let status = Some(self.socket.try_clone().map_err(failed)?);
         let request = write_request(task, dir)?;
-        self.mounts = TaskMounts::plan(dir, task).map_err(failed)?;
-        self.in_mount_namespace(|| self.mounts.apply()).map_err(failed)?;
+        let previous = std::mem::replace(&mut self.mounts, TaskMounts::plan(dir, task).map_err(failed)?);
+        self.in_mount_namespace(|| previous.remove().and_then(|()| self.mounts.apply())).map_err(failed)?;
         task.cgroups.lower_memory_limit(self.memory).map_err(failed)?;
         let stop = [task.stop.signal as u8, u8::from(task.stop.main_only)];
         sys::send(self.socket.as_fd(), &stop, &[stdout_end.as_fd(), stderr_end.as_fd(), request.as_fd()])
             .map_err(failed)?;
         // The last move thaws the preloader.
         move_to(self.pid, task.cgroups.v1.values().chain(&task.cgroups.unified)).map_err(failed)?;
-        Ok(Task { child: self.pid, stdout, stderr, status, is_preloader: true })
+        Ok(Task { child: self.pid, stdout, stderr, status, is_preloader: true, reservation: None })
     }
 
     /// Removes the mounts of a finished task. Returns true if the parked preloader can fork another one.

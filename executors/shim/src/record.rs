@@ -3,6 +3,7 @@
 //!
 //! `format` defines the encoding, `preallocated` reserves disk space, and [`fsync`] makes them durable.
 
+pub use container_spec::{ContainerSpec, FileMount, PortForward};
 pub use disconnect::{Contact, ContainerTimeout};
 pub use exit::{ExitRecord, FailureSource, LogEnds, Outcome};
 pub use format::{Error, Fields, Record};
@@ -12,6 +13,7 @@ pub use launch_spec::{
 pub use run::RunRecord;
 pub use sandbox_spec::{SandboxSpec, VolumeSpec};
 
+mod container_spec;
 mod disconnect;
 mod exit;
 pub(crate) mod format;

@@ -2,7 +2,8 @@
 //! namespaces(7), capabilities(7) and `docs/adr/0021`.
 //!
 //! This module plans a sandbox before the clone and enters it afterward. `rootfs` builds the root file system
-//! from the host or an [`image`], with volumes from `idmap`. `init` is PID 1, and `seccomp` has the deny
+//! from the host, with volumes from `idmap`. `container` builds it from an `overlay` of an image's layers
+//! instead, with users from `ids`. `init` is PID 1, and `seccomp` has the deny
 //! list. `warm` keeps part of a sandbox for the next task of an array, and `shared` keeps the rest.
 //! `probe` detects which of these features the host supports.
 
@@ -18,17 +19,22 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::prctl::{set_keepcaps, set_no_new_privs};
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::stat::{Mode, umask};
-use nix::unistd::{Gid, Uid, chdir, getegid, geteuid, setgroups, setresgid, setresuid, setsid, write};
+use nix::unistd::{Gid, chdir, getegid, geteuid, setgroups, setsid, write};
 use seccompiler::BpfProgramRef;
 
 use crate::record::{LaunchSpec, SandboxSpec};
 use crate::sys::{self, Namespaces};
+use container::{ContainerRoot, Credentials, Reservation};
+use ids::Owner;
 use rootfs::{RootKind, Rootfs, TaskMounts};
 use warm::WarmSandbox;
 
+pub(crate) mod container;
 pub(crate) mod idmap;
-pub mod image;
+pub(crate) mod ids;
 pub(crate) mod init;
+pub(crate) mod overlay;
+mod passwd;
 pub(crate) mod probe;
 pub(crate) mod rootfs;
 pub(crate) mod seccomp;
@@ -47,7 +53,8 @@ pub(crate) enum Step {
     Root,
     User,
     Seccomp,
-    Fetch,
+    /// A download or the setup of a container. A message for the user follows the errno.
+    Explained,
 }
 
 impl Step {
@@ -60,7 +67,7 @@ impl Step {
         Step::Root,
         Step::User,
         Step::Seccomp,
-        Step::Fetch,
+        Step::Explained,
     ];
 
     pub(crate) fn from_number(number: i32) -> Option<Step> {
@@ -85,6 +92,7 @@ pub(crate) struct Sandbox<'a> {
 #[derive(Debug)]
 enum RootDir<'a> {
     Private(Rootfs),
+    Container(Box<ContainerRoot>),
     Warm(&'a WarmSandbox, TaskMounts),
 }
 
@@ -94,6 +102,9 @@ pub(crate) struct SecurityContext {
     /// The UID to switch to. `None` keeps this process's user.
     user: Option<u32>,
     groups: Vec<Gid>,
+    /// Takes the place of `user` and `groups` if the task runs an image.
+    container: Option<Credentials>,
+    umask: Mode,
     /// The Linux capabilities to keep, by number.
     capabilities: Vec<u8>,
     /// True if the shim has already emptied the capability bounding set.
@@ -111,14 +122,22 @@ impl<'a> Sandbox<'a> {
         spec: &LaunchSpec,
         dir: &Path,
         warm: Option<&'a WarmSandbox>,
+        reservation: Option<&Reservation>,
     ) -> io::Result<Option<Sandbox<'a>>> {
         let Some(sandbox_spec) = &spec.sandbox else { return Ok(None) };
         let is_preloader = warm.is_some() && spec.preload.is_some();
-        let root = match warm {
-            Some(warm) if is_preloader => RootDir::Warm(warm, TaskMounts::scratch()?),
-            Some(warm) => RootDir::Warm(warm, warm.plan_mounts(dir, spec)?),
-            None => RootDir::Private(Rootfs::plan(sandbox_spec, dir, spec, RootKind::OneTask)?),
+        let mut credentials = None;
+        let root = match (spec.container().zip(reservation), warm) {
+            (Some((container, reservation)), _) => {
+                let (root, user) = ContainerRoot::plan(spec, sandbox_spec, container, dir, reservation)?;
+                credentials = Some(user);
+                RootDir::Container(Box::new(root))
+            }
+            (None, Some(warm)) if is_preloader => RootDir::Warm(warm, TaskMounts::scratch(spec)?),
+            (None, Some(warm)) => RootDir::Warm(warm, warm.plan_mounts(dir, spec)?),
+            (None, None) => RootDir::Private(Rootfs::plan(sandbox_spec, dir, spec, RootKind::OneTask)?),
         };
+
         Ok(Some(Sandbox {
             id_maps: sandbox_spec.user.is_none().then(IdMaps::current),
             root,
@@ -128,7 +147,7 @@ impl<'a> Sandbox<'a> {
             has_cgroup_namespace: !is_preloader,
             security: SecurityContext {
                 bounding_set_dropped: warm.is_some(),
-                ..SecurityContext::new(sandbox_spec)
+                ..SecurityContext::new(sandbox_spec, credentials)
             },
         }))
     }
@@ -146,6 +165,7 @@ impl<'a> Sandbox<'a> {
     pub(crate) fn is_visible(&self, path: &Path) -> bool {
         match &self.root {
             RootDir::Private(root) => root.is_visible(path),
+            RootDir::Container(_) => false,
             RootDir::Warm(warm, mounts) => warm.is_visible(path) || mounts.is_visible(path),
         }
     }
@@ -169,12 +189,41 @@ impl<'a> Sandbox<'a> {
         if self.no_network {
             unshare(CloneFlags::CLONE_NEWNET)?;
             sys::bring_up_loopback()?;
+            // The network still works without this, for example where `/proc/sys` is read-only.
+            let _ = allow_low_ports();
         }
         match &self.root {
             RootDir::Private(root) => root.enter(),
             RootDir::Warm(warm, mounts) => warm.enter().and_then(|()| mounts.apply()),
+            RootDir::Container(_) => Ok(()),
         }
     }
+
+    /// Completes [`Sandbox::enter_root`] for a task that runs an image. Unlike that step, it allocates memory.
+    pub(crate) fn enter_image(&self) -> Result<(), container::Error> {
+        match (&self.root, &self.security.container) {
+            (RootDir::Container(root), Some(credentials)) => root.enter(credentials),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Lets every user listen on the ports below 1024 in this thread's network namespace, as Docker does.
+///
+/// # Errors
+/// Returns an error if `/proc/sys` is not writable.
+pub fn allow_low_ports() -> Result<(), Errno> {
+    let path = c"/proc/sys/net/ipv4/ip_unprivileged_port_start";
+    write(open(path, OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty())?, b"0").map(drop)
+}
+
+/// Gives a helper process the seccomp filter of a task, and switches it to `user` without any capability.
+pub(crate) fn confine_helper(user: Option<u32>) -> Result<(), Errno> {
+    if let Some(user) = user {
+        setgroups(&[])?;
+        idmap::switch_to(Owner::both(user))?;
+    }
+    seccomp::install(seccomp::program())
 }
 
 /// UID and GID maps for a new user namespace that contains only this process's IDs. Inside that namespace,
@@ -210,9 +259,11 @@ impl IdMaps {
 }
 
 impl SecurityContext {
-    pub(crate) fn new(sandbox_spec: &SandboxSpec) -> SecurityContext {
+    pub(crate) fn new(sandbox_spec: &SandboxSpec, container: Option<Credentials>) -> SecurityContext {
         SecurityContext {
             user: sandbox_spec.user,
+            container,
+            umask: Mode::from_bits_truncate(if sandbox_spec.shares_files { 0o027 } else { 0o022 }),
             groups: sandbox_spec.groups.iter().copied().map(Gid::from_raw).collect(),
             capabilities: sandbox_spec.capabilities.clone(),
             bounding_set_dropped: false,
@@ -225,9 +276,12 @@ impl SecurityContext {
     fn drop_privileges(&self) -> Result<(), Errno> {
         // Disable core dumps, which could fill the disk.
         let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
-        // Keep new files in shared host directories private to the tenant.
-        umask(Mode::S_IWGRP | Mode::S_IRWXO);
+        umask(self.umask);
         sys::join_new_keyring();
+        if let Some(credentials) = &self.container {
+            return credentials.assume(&self.capabilities, self.filter.is_some());
+        }
+
         if !self.bounding_set_dropped {
             sys::drop_capabilities(&self.capabilities);
         }
@@ -236,10 +290,8 @@ impl SecurityContext {
             set_keepcaps(true)?;
         }
         if let Some(user) = self.user {
-            let (user, group) = (Uid::from_raw(user), Gid::from_raw(user));
             setgroups(&self.groups)?;
-            setresgid(group, group, group)?;
-            setresuid(user, user, user)?;
+            idmap::switch_to(Owner::both(user))?;
         }
         sys::set_capabilities(&self.capabilities)?;
         set_no_new_privs()
@@ -250,7 +302,7 @@ impl SecurityContext {
 /// per namespace, in the init. If mounting fails, the task sees the host's `/proc`.
 pub(crate) fn prepare_mounts() {
     let none: Option<&CStr> = None;
-    if mount(none, c"/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).is_ok() {
+    if rootfs::make_mounts_private().is_ok() {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
         let _ = mount(Some(c"proc"), c"/proc", Some(c"proc"), flags, none);
     }
@@ -267,8 +319,11 @@ pub(crate) fn enter(work_dir: &CStr, security: Option<&SecurityContext>) -> Resu
         security.drop_privileges().map_err(|error| (Step::User, error))?;
     }
     chdir(work_dir).map_err(|error| (Step::WorkDir, error))?;
-    match security.and_then(|security| security.filter) {
-        Some(program) => seccomp::install(program).map_err(|error| (Step::Seccomp, error)),
-        None => Ok(()),
+    match security {
+        // A container has its own filter by now.
+        Some(SecurityContext { filter: Some(program), container: None, .. }) => {
+            seccomp::install(program).map_err(|error| (Step::Seccomp, error))
+        }
+        _ => Ok(()),
     }
 }

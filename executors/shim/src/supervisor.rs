@@ -24,6 +24,7 @@ use crate::process::{Pidfd, Process};
 use crate::progress::socket::ProgressSocket;
 use crate::project::Project;
 use crate::record::{LaunchSpec, LogEnds, Outcome};
+use crate::sandbox::container::Reservation;
 use crate::sandbox::init;
 use crate::sys::{self, ExitStatus};
 use control::Server;
@@ -78,6 +79,7 @@ pub(crate) fn sigchld_fd() -> io::Result<SignalFd> {
 pub(crate) struct Supervisor<'a> {
     spec: &'a LaunchSpec,
     termination: Termination,
+    _reservation: Option<Reservation>,
     status: Option<File>,
     /// See [`Task::is_preloader`].
     is_preloader: bool,
@@ -142,6 +144,7 @@ impl<'a> Supervisor<'a> {
         let mut supervisor = Supervisor {
             spec,
             termination: Termination::new(processes_of(spec, &task)),
+            _reservation: task.reservation,
             status: task.status,
             is_preloader: task.is_preloader,
             is_parked: false,
@@ -451,6 +454,7 @@ impl<'a> Supervisor<'a> {
             None => None,
         };
         match reported.or(self.exit_status) {
+            Some(ExitStatus::Exited(code)) if self.spec.container().is_some() => Outcome::of_container(code),
             Some(ExitStatus::Exited(code)) => Outcome::Exited(code),
             Some(ExitStatus::Signaled(signal)) => Outcome::Signaled(signal),
             None => Outcome::Signaled(libc::SIGKILL),

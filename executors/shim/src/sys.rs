@@ -258,18 +258,17 @@ pub(crate) fn change_detached(
     mount_setattr(mount.as_raw_fd(), c"", flags, &attr)
 }
 
-/// Attaches a detached mount at a path.
-pub(crate) fn attach_mount(mount: BorrowedFd<'_>, at: &CStr) -> Result<(), Errno> {
-    const EMPTY_PATH: i32 = 4;
+/// Attaches a detached mount at a path relative to `dir`, or on `dir` itself if the path is empty.
+pub(crate) fn attach_mount(mount: BorrowedFd<'_>, dir: BorrowedFd<'_>, at: &CStr) -> Result<(), Errno> {
     // SAFETY: both paths outlive the call.
     let result = unsafe {
         libc::syscall(
             libc::SYS_move_mount,
             mount.as_raw_fd(),
             c"".as_ptr(),
-            libc::AT_FDCWD,
+            dir.as_raw_fd(),
             at.as_ptr(),
-            EMPTY_PATH,
+            libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_EMPTY_PATH,
         )
     };
     Errno::result(result).map(drop)
@@ -321,6 +320,16 @@ pub(crate) fn set_capabilities(numbers: &[u8]) -> Result<(), Errno> {
         Errno::result(raised)?;
     }
     Ok(())
+}
+
+/// Installs a seccomp filter without setting `no_new_privs`, which requires `CAP_SYS_ADMIN`. See seccomp(2).
+pub(crate) fn install_filter(program: seccompiler::BpfProgramRef<'_>) -> Result<(), Errno> {
+    let len = program.len().try_into().map_err(|_| Errno::EINVAL)?;
+    let filter = libc::sock_fprog { len, filter: program.as_ptr().cast_mut().cast() };
+    // SAFETY: both `sock_filter` types have the kernel's layout, and the kernel only copies the program.
+    let result =
+        unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &raw const filter) };
+    Errno::result(result).map(drop)
 }
 
 /// Sets the hostname of this UTS namespace.

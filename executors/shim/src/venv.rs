@@ -13,12 +13,12 @@
 //!
 //! An entry can instead hold the bytecode of an upload (`docs/adr/0155`). No task waits for another one to build that.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
 
+use crate::cache::Lease;
 use crate::record::{BuildSpec, LaunchSpec, SandboxSpec, StopSpec};
 
 /// The environment, relative to its cache entry.
@@ -38,36 +38,7 @@ const BUILD_LOCK: &str = "build.lock";
 /// The number of bytes of [`ERROR_FILE`] that fit in an attempt's result.
 const ERROR_BYTES_MAX: u64 = 960;
 
-/// Locks a cache entry that no task uses. The entry may be renamed away until the returned file is closed.
-pub fn lock_unused(entry: &Path) -> Option<File> {
-    File::open(entry).ok().filter(|dir| dir.try_lock().is_ok())
-}
-
-/// Protects a cache entry from eviction.
-#[derive(Debug)]
-pub(crate) struct Lease {
-    entry: PathBuf,
-    dir: File,
-}
-
 impl Lease {
-    /// Creates the entry if necessary, and locks it.
-    pub(crate) fn acquire(entry: &Path) -> io::Result<Lease> {
-        // Repeat if the agent evicts the entry before it is locked.
-        loop {
-            DirBuilder::new().recursive(true).mode(0o700).create(entry)?;
-            let dir = match File::open(entry) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                opened => opened?,
-            };
-            dir.lock_shared()?;
-            let inode = dir.metadata()?.ino();
-            if fs::metadata(entry).is_ok_and(|current| current.ino() == inode) {
-                return Ok(Lease { entry: entry.to_owned(), dir });
-            }
-        }
-    }
-
     /// Returns the build that must precede the task, or `None` if the environment exists.
     pub(crate) fn pending_build(&self) -> io::Result<Option<Build>> {
         let venv = self.entry.join(VENV_DIR);
@@ -79,12 +50,6 @@ impl Lease {
         let lock = OpenOptions::new().read(true).custom_flags(libc::O_CREAT).mode(0o400).open(lock)?;
         // Another shim may have published the environment, and unlinked the previous lock file, in between.
         Ok((!venv.exists()).then(|| Build { entry: self.entry.clone(), lock }))
-    }
-}
-
-impl Drop for Lease {
-    fn drop(&mut self) {
-        let _ = self.dir.set_modified(SystemTime::now());
     }
 }
 

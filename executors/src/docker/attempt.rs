@@ -12,10 +12,10 @@ use std::sync::mpsc::TrySendError;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use berth_shim::clock;
 use berth_shim::disconnect::containers::DISCONNECTED_FILE;
 use berth_shim::project::{Comparison, Project};
 use berth_shim::record::{ExitRecord, FailureSource, Outcome};
+use berth_shim::{TASK_DIR, clock};
 use berth_types::time::{Millis, Timestamp};
 use tokio::select;
 use tokio::sync::watch;
@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::container::init::{Ending, STOP_REQUEST};
 use super::engine::phase::{Exit, Phase, parse_phase};
 use super::output_log::OutputLog;
+use super::ownership::{self, Owners};
 use super::{Shared, engine, storage};
 use crate::executor::{AttemptResult, Event, Kind, Launch, PublishedPort, Registration, exit};
 use crate::staging;
@@ -250,6 +251,11 @@ async fn record_exit(
     stopped: bool,
 ) -> AttemptResult {
     log.drain(&shared.engine, container).await;
+    ownership::take_back(&shared.engine, &launch.dir.join(TASK_DIR), Owners::All).await;
+    if let Some(run_dir) = &launch.params.run_dir {
+        ownership::take_back(&shared.engine, run_dir.as_ref(), Owners::Root).await;
+    }
+
     let project = staging::project(&shared.config.uploads, launch);
     let comparing = spawn_blocking(move || project.map(Project::compare));
     let comparison = comparing.await.expect("the blocking task does not panic");

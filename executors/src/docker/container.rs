@@ -1,35 +1,32 @@
 //! Builds the configuration of a container, with the options that are always set.
 //!
-//! The submodules prepare its mounts (`host_paths`, `volumes`), its user (`permissions`), its `init` and its
+//! The submodules prepare its mounts (`volumes`, `populate`), its user (`permissions`), its `init` and its
 //! `ports`, and check it against the files of its image (`image_files`, `mount_points`, `program`).
 
 use std::collections::HashMap;
 use std::path::Path;
 
+use berth_shim::image::ImageConfig;
 use berth_shim::{OUTPUT_FILE, SOCKET_IN_SANDBOX};
-use berth_types::assignment::FileSource;
-use berth_types::job_spec::upload::UPLOAD_DIR;
-use berth_types::job_spec::{TaskFile, VolumeMount};
-use berth_types::name::NameKind;
 use bollard::models::{
     ContainerCreateBody, ContainerSummary, DeviceMapping, HealthConfig, HostConfig, HostConfigLogConfig,
-    ImageConfig, Mount, MountType, RestartPolicy, RestartPolicyNameEnum,
+    Mount, MountType, RestartPolicy, RestartPolicyNameEnum,
 };
 
 use super::Config;
 use super::attempt::record::ContainerRecord;
 use crate::cgroups;
+use crate::container::init::PATH_IN_CONTAINER;
+use crate::container::{Command, DEFAULT_CAPABILITIES, users};
 use crate::executor::{Launch, Program};
-use crate::staging;
 use permissions::{User, Writable};
-use program::Command;
 
 pub(super) mod endpoint;
-pub(super) mod host_paths;
 pub(super) mod image_files;
 pub(super) mod init;
 pub(super) mod mount_points;
 pub(super) mod permissions;
+pub(super) mod populate;
 pub(super) mod ports;
 pub(super) mod program;
 pub(super) mod volumes;
@@ -70,42 +67,23 @@ pub(super) fn listed_name(listed: &ContainerSummary) -> Option<String> {
     Some(listed.names.as_ref()?.first()?.trim_start_matches('/').to_owned())
 }
 
-/// Checks the text that a launch contributes to the container's configuration. The servers check specs too,
-/// but not rendered templates, and only the node's policy may widen what a task can do on the node.
-pub(super) fn validate(launch: &Launch, command: &[String]) -> Result<(), String> {
-    let params = &launch.params;
-    let options = &launch.params.container;
-    let invalid = |what: &str, problem: &str| Err(format!("cannot create the container: {what} {problem}"));
-    let mut dirs =
-        options.tmpfs.iter().chain(&options.work_dir).chain(params.volumes.iter().map(|volume| &volume.path));
-    if let Some(problem) = dirs.find_map(|path| VolumeMount::path_error(path)) {
-        return invalid("a `work_dir`, `tmpfs` or volume path", problem);
+/// Returns the request for a container of the image `image_id` that only has the attempt's labels.
+pub(super) fn bare_body(config: &Config, launch: &Launch, image_id: &str) -> ContainerCreateBody {
+    let mut labels = attempt_labels(config, launch);
+    labels.push(format!("berth.node={}", config.node));
+    if let Program::Container { image, .. } = &launch.params.program {
+        labels.push(format!("berth.image={image}"));
     }
-    if let Some(problem) =
-        params.files.iter().find_map(|file| TaskFile::path_error(&file.path, crate::executor::Kind::Exec))
-    {
-        return invalid("the path of a file", problem);
+    let labels = labels.iter().filter_map(|label| label.split_once('='));
+
+    ContainerCreateBody {
+        image: Some(image_id.to_owned()),
+        entrypoint: Some(vec![PATH_IN_CONTAINER.to_owned()]),
+        // The engine would enter the directory as root, so the init does it instead.
+        working_dir: Some("/".to_owned()),
+        labels: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()),
+        ..Default::default()
     }
-    if options.ports.iter().any(|port| !NameKind::Object.is_valid(&port.name)) {
-        return invalid("a port", "has an invalid name");
-    }
-    if params
-        .env
-        .iter()
-        .map(|(name, _)| name)
-        .chain(params.secret_env.iter().map(|(name, _)| name))
-        .any(|name| name.is_empty() || name.contains(['=', '\0']))
-    {
-        return invalid("an environment variable", "has an invalid name");
-    }
-    let mut words = command
-        .iter()
-        .chain(options.entrypoint.iter().flatten())
-        .chain(params.env.iter().map(|(_, value)| value));
-    if words.any(|word| word.contains('\0')) {
-        return invalid("its command or environment", "contains a NUL byte");
-    }
-    Ok(())
 }
 
 /// Builds the container creation request for the image `image_id`. Fails if a mount path is not valid UTF-8.
@@ -129,55 +107,40 @@ pub(super) fn body(
     let dir = writable.private_dir();
     let work = utf8(&writable.work())?;
     let mut mounts = vec![mount(&dir, &dir)?, mount(&writable.tmp(), Path::new("/tmp"))?];
-    if let Some(run) = &writable.run {
-        mounts.push(mount(run, run)?);
-    }
     let socket = SOCKET_IN_SANDBOX.to_owned();
     let socket_dir = Path::new(SOCKET_IN_SANDBOX).parent().unwrap_or(Path::new("/"));
     mounts.push(Mount { read_only: Some(true), ..mount(&writable.progress_dir(), socket_dir)? });
-    if let Some(dir) = &command.work_dir {
-        for file in &launch.params.files {
-            // A file with secrets is in the tmpfs that all tenants share.
-            let read_only = Some(matches!(file.source, FileSource::SecretText(_)));
-            let bind = mount(&writable.work().join(&file.path), &dir.join(&file.path))?;
-            mounts.push(Mount { read_only, ..bind });
-        }
+    for file in &command.files {
+        mounts.push(Mount { read_only: Some(file.read_only), ..mount(&file.source, &file.target)? });
     }
-    let mut env: Vec<String> =
-        launch.params.env.iter().map(|(key, value)| format!("{key}={value}")).collect();
+
     let output = utf8(&launch.dir.join(OUTPUT_FILE))?;
-    for (key, value) in
-        [("BERTH_OUTPUT", &output), ("HOME", &work), ("BERTH_SOCK", &socket), ("NOTIFY_SOCKET", &socket)]
-    {
-        let image_env = image_config.env.iter().flatten().filter_map(|variable| variable.split_once('='));
-        if launch.params.env.iter().all(|(set, _)| set != key)
-            && image_env.into_iter().all(|(set, _)| set != key)
-        {
-            env.push(format!("{key}={value}"));
-        }
+    let mut defaults = vec![("BERTH_OUTPUT", &output), ("BERTH_SOCK", &socket), ("NOTIFY_SOCKET", &socket)];
+    if user.is_restricted && !image_config.env.iter().any(|variable| variable.starts_with("HOME=")) {
+        defaults.push(("HOME", &work));
     }
-    let mut labels = attempt_labels(config, launch);
-    labels.push(format!("berth.node={}", config.node));
-    if let Program::Container { image, .. } = &launch.params.program {
-        labels.push(format!("berth.image={image}"));
+    defaults.retain(|(name, _)| launch.params.env.iter().all(|(set, _)| set != name));
+    let variables = launch.params.env.iter().map(|(name, value)| (name.as_str(), value)).chain(defaults);
+    let mut env: Vec<String> = variables.map(|(name, value)| format!("{name}={value}")).collect();
+    if user.is_restricted && config.policy.shares_files(launch) {
+        env.push(init::SHARES_FILES.to_owned());
     }
-    let labels = labels.iter().filter_map(|label| label.split_once('='));
-    let own_dir = if staging::project_dir(&config.uploads, launch).is_some() { UPLOAD_DIR } else { &work };
-    let work_dir = command.work_dir.as_deref().unwrap_or(own_dir.as_ref());
+
+    let user_name = if user.is_restricted {
+        format!("{}:{}", user.id, user.group)
+    } else {
+        users::requested(launch, image_config)
+    };
     Ok(ContainerCreateBody {
-        image: Some(image_id.to_owned()),
         cmd: Some(command.words.clone()),
         env: Some(env),
-        user: Some(format!("{}:{}", user.id, user.group)),
-        // The engine would enter the directory as root, so the init does it instead.
-        working_dir: Some("/".to_owned()),
-        entrypoint: Some(init::entrypoint(launch.stop_spec(), writable, work_dir)),
+        user: Some(user_name),
+        entrypoint: Some(init::entrypoint(launch, command, writable)),
         // Nothing uses the result, and the engine would keep running commands outside the init.
         healthcheck: Some(HealthConfig { test: Some(vec!["NONE".to_owned()]), ..Default::default() }),
         stop_signal: Some(init::STOP_REQUEST.to_owned()),
-        labels: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()),
         host_config: Some(host_config(config, launch, user, mounts)),
-        ..Default::default()
+        ..bare_body(config, launch, image_id)
     })
 }
 
@@ -194,14 +157,20 @@ fn host_config(config: &Config, launch: &Launch, user: User, mounts: Vec<Mount>)
         ("max-file".to_owned(), config.log.segments.to_string()),
     ]);
     let rights = &launch.params.security;
-    let mut security = vec!["no-new-privileges:true".to_owned()];
+    let mut security = Vec::new();
+    let mut capabilities = rights.capabilities.clone();
+    if user.is_restricted {
+        security.push("no-new-privileges:true".to_owned());
+    } else {
+        capabilities.extend(DEFAULT_CAPABILITIES.map(str::to_owned));
+    }
     if rights.disable_seccomp {
         security.push("seccomp=unconfined".to_owned());
     }
     HostConfig {
         security_opt: Some(security),
         cap_drop: Some(vec!["ALL".to_owned()]),
-        cap_add: Some(rights.capabilities.clone()),
+        cap_add: Some(capabilities),
         devices: Some(rights.devices.iter().map(|path| device(path)).collect()),
         privileged: Some(rights.privileged),
         // Use a CFS quota instead of `nano_cpus`, which the engine rejects if it exceeds the host's CPU
@@ -246,28 +215,4 @@ const CPU_PERIOD_US: i64 = 100_000;
 
 fn saturating_i64(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use berth_types::assignment;
-    use berth_types::fixtures::test_launch;
-    use berth_types::id::AttemptHandle;
-
-    use super::*;
-
-    #[test]
-    fn rejects_text_that_the_engine_would_interpret() {
-        let is_valid = |change: fn(&mut assignment::Launch)| {
-            let mut params = test_launch(Program::Container { image: "a".to_owned(), command: Vec::new() });
-            change(&mut params);
-            let (name, boot_id, dir, contact) = Default::default();
-            validate(&Launch { attempt: AttemptHandle(1), name, boot_id, dir, contact, params }, &[]).is_ok()
-        };
-        assert!(is_valid(|params| params.container.tmpfs.push("/run".to_owned())));
-        assert!(!is_valid(|params| params.container.tmpfs.push("/a/../proc".to_owned())));
-        assert!(!is_valid(|params| params.container.work_dir = Some("/proc/self/fd/7".to_owned())));
-        assert!(!is_valid(|params| params.container.entrypoint = Some(vec!["a\0".to_owned()])));
-        assert!(!is_valid(|params| params.env.push(("A=B".to_owned(), String::new()))));
-    }
 }

@@ -5,8 +5,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use berth_shim::record::FailureSource;
 use berth_types::image_reference::Reference;
 use bollard::auth::DockerCredentials;
 use bollard::errors::Error as ClientError;
@@ -21,7 +23,7 @@ use bollard::query_parameters::{
     RemoveContainerOptions, RemoveImageOptions, StartContainerOptions, StatsOptions, WaitContainerOptions,
 };
 use bollard::{API_DEFAULT_VERSION, Docker};
-use futures_util::StreamExt;
+use futures_util::{Stream, StreamExt};
 use nix::unistd::Uid;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -48,12 +50,12 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 const PULL_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The default Docker network for containers.
 pub(super) const NETWORK: &str = "berth";
-/// Enough of a tar archive for the headers of one symlink.
-const LINK_ARCHIVE_BYTES_MAX: usize = 16 << 10;
+/// Enough of a tar archive for the headers of its first entries.
+const HEADER_BYTES_MAX: u64 = 16 << 10;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(crate) enum Error {
     #[error("cannot reach the Docker engine")]
     Unreachable,
     /// The call timed out. The engine may still complete it.
@@ -76,6 +78,19 @@ impl Error {
         }
     }
 
+    pub(super) fn failure_source(&self) -> FailureSource {
+        match self {
+            _ if self.is_permanent() => FailureSource::Task,
+            // Either the engine or this container is at fault. Retry on another node to find out which.
+            Error::Refused { .. } | Error::Broken { .. } => FailureSource::MissingProgram,
+            // A timeout means that the host is overloaded.
+            Error::Late { .. } => FailureSource::Node,
+            // Do not blame the whole node. It accepts no containers until the engine is back, but its
+            // other executors are unaffected.
+            Error::Unreachable => FailureSource::AgentRestart,
+        }
+    }
+
     /// Returns `true` if a retry would fail in the same way.
     pub(super) fn is_permanent(&self) -> bool {
         matches!(self, Error::Refused { status: 400..500, .. })
@@ -92,6 +107,7 @@ impl Error {
 pub(super) struct Engine {
     client: watch::Receiver<Option<Docker>>,
     parent: watch::Receiver<CgroupParent>,
+    has_responded: Arc<AtomicBool>,
 }
 
 /// The cgroup that limits the processes of all containers.
@@ -109,6 +125,7 @@ pub(super) struct Connection {
     socket: Result<PathBuf, String>,
     client: watch::Sender<Option<Docker>>,
     parent: watch::Sender<CgroupParent>,
+    has_responded: Arc<AtomicBool>,
     firewall: Arc<Firewall>,
     /// True if the node's policy gives all tasks the same network access as the node.
     host_network: bool,
@@ -122,6 +139,7 @@ impl Connection {
             Ok((client, detail, driver)) => {
                 self.limit_processes(driver).await;
                 self.client.send_replace(Some(client));
+                self.has_responded.store(true, Ordering::Relaxed);
                 let rules = self.install_firewall().await;
                 if self.firewall.has_lost_engine_rules() {
                     let reason = "the Docker engine's firewall rules were removed, so containers cannot reach other \
@@ -249,12 +267,14 @@ impl Engine {
     pub(super) fn new(host: &str, firewall: Arc<Firewall>, host_network: bool) -> (Engine, Connection) {
         let (sender, client) = watch::channel(None);
         let (parent_sender, parent) = watch::channel(CgroupParent::default());
+        let has_responded = Arc::default();
         (
-            Engine { client, parent },
+            Engine { client, parent, has_responded: Arc::clone(&has_responded) },
             Connection {
                 socket: socket_path(host),
                 client: sender,
                 parent: parent_sender,
+                has_responded,
                 firewall,
                 host_network,
             },
@@ -264,6 +284,11 @@ impl Engine {
     /// Returns the parent cgroup for containers, or `None` to use the engine's default.
     pub(super) fn cgroup_parent(&self) -> Option<String> {
         self.parent.borrow().name.clone()
+    }
+
+    /// Returns true if a health check of this process has reached the engine.
+    pub(super) fn has_ever_responded(&self) -> bool {
+        self.has_responded.load(Ordering::Relaxed)
     }
 
     /// Pings the engine.
@@ -290,9 +315,8 @@ impl Engine {
         response.map_err(|source| Error::new(what, source))
     }
 
-    /// Inspects an image. Returns `None` if the engine does not have it.
-    pub(super) async fn image(&self, image: &Reference) -> Result<Option<ImageInspect>, Error> {
-        let name = &image.to_string();
+    /// Inspects an image, given its canonical name or its ID. Returns `None` if the engine does not have it.
+    pub(super) async fn image(&self, name: &str) -> Result<Option<ImageInspect>, Error> {
         match self
             .call("inspect the image", READ_TIMEOUT, async |client| client.inspect_image(name).await)
             .await
@@ -310,31 +334,42 @@ impl Engine {
         self.call("remove the image", WRITE_TIMEOUT, send).await
     }
 
-    /// Pulls an image from its registry and reports progress.
+    /// Pulls an image from its registry and reports progress. Returns its digest, if the engine reports that.
     pub(super) async fn pull(
         &self,
         image: &Reference,
         login: Option<DockerCredentials>,
         mut on_progress: impl FnMut(&PullProgress),
-    ) -> Result<(), Error> {
-        let what = "download the image";
+    ) -> Result<Option<String>, Error> {
         let options = CreateImageOptions { from_image: Some(image.to_string()), ..Default::default() };
         let client = self.client()?;
         let mut stream = client.create_image(Some(options), None, login);
         let mut progress = PullProgress::default();
-        loop {
-            match timeout(PULL_STALL_TIMEOUT, stream.next()).await {
-                Ok(None) => return Ok(()),
-                Ok(Some(Ok(update))) => {
-                    if let (Some(layer), Some(at)) = (update.id, update.progress_detail) {
-                        progress.update(layer, at.current.unwrap_or(0), at.total.unwrap_or(0));
-                    }
-                    on_progress(&progress);
-                }
-                Ok(Some(Err(source))) => return Err(Error::new(what, source)),
-                Err(_) => return Err(Error::Late { what, limit: PULL_STALL_TIMEOUT }),
+        let mut digest = None;
+        while let Some(update) = next_item(&mut stream, "download the image").await? {
+            if let Some(reported) = update.status.as_ref().and_then(|status| status.strip_prefix("Digest: "))
+            {
+                digest = Some(reported.to_owned());
             }
+            if let (Some(layer), Some(at)) = (update.id, update.progress_detail) {
+                progress.update(layer, at.current.unwrap_or(0), at.total.unwrap_or(0));
+            }
+            on_progress(&progress);
         }
+        Ok(digest)
+    }
+
+    /// Creates an image from a tar archive of its files, like `docker import`.
+    pub(super) async fn import(&self, name: &str, archive: Vec<u8>) -> Result<(), Error> {
+        let options = CreateImageOptions {
+            from_src: Some("-".to_owned()),
+            repo: Some(name.to_owned()),
+            ..Default::default()
+        };
+        let client = self.client()?;
+        let mut stream = client.create_image(Some(options), Some(bollard::body_full(archive.into())), None);
+        while next_item(&mut stream, "import an image").await?.is_some() {}
+        Ok(())
     }
 
     /// Creates the container network if it does not exist. The inner error is a rejection by the engine; the
@@ -463,18 +498,34 @@ impl Engine {
     /// Returns the target of a symlink in a container, like readlink(2). [`Engine::stat`] returns only the
     /// end of a chain of symlinks. Returns `None` if the engine follows the symlink here too.
     pub(super) async fn read_link(&self, name: &str, path: &str) -> Result<Option<PathBuf>, Error> {
+        Ok(responses::link_target(&self.archive(name, path, HEADER_BYTES_MAX).await?))
+    }
+
+    /// Returns true if a directory in a container has any entry.
+    pub(super) async fn has_entries(&self, name: &str, path: &str) -> Result<bool, Error> {
+        Ok(responses::has_several_entries(&self.archive(name, path, HEADER_BYTES_MAX).await?))
+    }
+
+    /// Reads a regular file of this size in a container.
+    pub(super) async fn read_text(&self, name: &str, path: &str, bytes: u64) -> Result<String, Error> {
+        let archive = self.archive(name, path, HEADER_BYTES_MAX + bytes).await?;
+        Ok(responses::first_text(&archive).unwrap_or_default())
+    }
+
+    /// Returns the start of a tar archive of a path in a container.
+    async fn archive(&self, name: &str, path: &str, bytes_max: u64) -> Result<Vec<u8>, Error> {
         let options = DownloadFromContainerOptions { path: path.to_owned() };
         let send = async |client: Docker| {
             let mut chunks = client.download_from_container(name, Some(options));
             let mut archive = Vec::<u8>::new();
-            while archive.len() < LINK_ARCHIVE_BYTES_MAX
+            while (archive.len() as u64) < bytes_max
                 && let Some(chunk) = chunks.next().await
             {
                 archive.extend_from_slice(&chunk?);
             }
-            Ok(responses::link_target(&archive))
+            Ok(archive)
         };
-        self.call("read a symlink in the container", READ_TIMEOUT, send).await
+        self.call("read a file in the container", READ_TIMEOUT, send).await
     }
 
     /// Waits, up to a timeout, until the container is not running. Call [`Engine::inspect`] afterward to get
@@ -488,6 +539,16 @@ impl Engine {
         // nonzero.
         let _ = timeout(WAIT_TIMEOUT, stream.next()).await;
     }
+}
+
+/// Returns the next part of a streamed response, unless the engine stalls.
+pub(super) async fn next_item<T>(
+    stream: &mut (impl Stream<Item = Result<T, ClientError>> + Unpin),
+    what: &'static str,
+) -> Result<Option<T>, Error> {
+    let item = timeout(PULL_STALL_TIMEOUT, stream.next()).await;
+    let item = item.map_err(|_| Error::Late { what, limit: PULL_STALL_TIMEOUT })?;
+    item.transpose().map_err(|source| Error::new(what, source))
 }
 
 /// Formats an error with its source chain, because the client's own message often omits the cause.

@@ -1,315 +1,339 @@
-//! Resolves task images, and decides who may run them (`docs/adr/0087`).
+//! Resolves the images that the engine runs, and decides who may run them (`docs/adr/0087`).
 //!
 //! All tenants share the engine's images, so having one is not enough to run it. One of these must hold:
 //!
-//! - The policy offers the image to the tenant.
-//! - The image is public: it was pulled without credentials, from a registry that needs no grant.
-//! - The tenant has pulled it, with the credentials that it has now.
+//! - The image was built or loaded on the node, and the policy offers it or the engine to the tenant.
+//! - The image is public: it was pulled without credentials, from a registry that all tenants may use.
+//! - The tenant has pulled it.
 //!
-//! Otherwise the image is pulled again, which downloads no layer that the engine already has.
+//! A run's first attempt always pulls, which downloads no layer that the engine already has.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
+use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::sync::Mutex;
 
+use berth_shim::image::{Credentials, Failure, FailureKind, ImageConfig};
 use berth_shim::progress::{PROGRESS_FILE, Tracker, Update};
 use berth_shim::record::FailureSource;
-use berth_types::image_reference::{self, Reference, Registry};
+use berth_types::image_reference::{Reference, Registry};
+use bollard::auth::DockerCredentials;
 use bollard::models::ImageInspect;
-use tokio::sync::Mutex as AsyncMutex;
-use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::io::AsyncWriteExt;
+use tokio::time::sleep;
 
-use super::Config;
-use super::engine::{self, Engine, PullProgress};
+use super::Shared;
+use super::engine::{self, PullProgress};
 use crate::executor::Launch;
-use crate::policy::{ImageAccess, RegistryGrant};
-use crate::secrets::SecretError;
-use credentials::Credentials;
+use crate::images::access::{Access, Denial, login_address};
+use crate::images::store::RETRY_DELAYS;
+use crate::images::{self, Resolution, TenantLimits, helper};
+use crate::policy::ImageAccess;
 use gc::PulledImage;
 
-mod credentials;
 pub(super) mod gc;
-mod registry;
-
-/// Maximum number of attempts to pull an image when the registry or the network fails.
-const MAX_PULL_ATTEMPTS: u32 = 3;
-/// Initial retry delay. It doubles after each retry.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(2);
-/// Interval between progress log lines.
-const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of remembered pulls. All are forgotten when it is reached, and are then repeated on demand.
-const VERIFIED_PULLS_MAX: usize = 10_000;
-/// Maximum length of the engine's message about a failed pull. It can contain a whole HTTP response.
-const MESSAGE_BYTES_MAX: usize = 1_024;
 
 /// Reasons that an image is unavailable. The messages are shown to users.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
-    #[error("{0}")]
+pub(crate) enum Error {
+    #[error(transparent)]
     Engine(#[from] engine::Error),
-    #[error("cannot use the task's image: {0}; use a name such as `registry.example.com/team/app:1.2`")]
-    Invalid(#[from] image_reference::Error),
-    #[error("cannot use image `{0}`: this node's policy offers it only to other tenants")]
-    Reserved(String),
-    #[error(
-        "cannot pull from registry {registry}: {cause}; an operator can add it to `registries` in the node's policy"
-    )]
-    Registry { registry: Registry, cause: registry::Error },
-    #[error("{0}")]
-    Secret(#[from] SecretError),
-    #[error("{0}")]
-    Credentials(#[from] credentials::Error),
-    #[error(
-        "cannot pull image `{image}`: {cause}; a private image needs a `pull_secret`, and one that was built on \
-         the node needs an entry under `images` in its policy"
-    )]
-    NotPulled { image: String, cause: String },
+    #[error(transparent)]
+    Image(#[from] images::Error),
+    #[error("cannot export the image from the Docker engine: {0}")]
+    Export(#[from] io::Error),
 }
 
 impl Error {
-    /// Returns what to blame, or the engine's error if that decides it.
-    pub(super) fn failure_source(&self) -> Result<FailureSource, &engine::Error> {
+    pub(crate) fn failure_source(&self) -> FailureSource {
         match self {
-            Error::Engine(error) => Err(error),
-            Error::Secret(error) => Ok(error.failure_source()),
-            Error::Invalid(_) | Error::Credentials(credentials::Error::InvalidSecret { .. }) => {
-                Ok(FailureSource::Task)
-            }
-            Error::Reserved(_) | Error::Registry { .. } | Error::Credentials(_) | Error::NotPulled { .. } => {
-                Ok(FailureSource::MissingProgram)
-            }
+            Error::Engine(error) => error.failure_source(),
+            Error::Image(error) => error.failure_source(),
+            Error::Export(_) => FailureSource::Node,
         }
     }
 }
 
+/// Coordinates the pulls of all attempts.
 #[derive(Debug, Default)]
-pub(super) struct Images {
-    /// One lock per image name, so that attempts share a single pull.
-    pull_locks: Mutex<HashMap<String, Weak<AsyncMutex<()>>>>,
-    /// The image ID that each successful pull returned, by [`Pull::fingerprint`]. It is not persisted,
-    /// because passwords could be guessed from their hashes.
-    verified: Mutex<HashMap<u64, String>>,
-    hasher: RandomState,
+pub(super) struct Pulls {
+    limits: TenantLimits,
+    /// Held while a [`PulledImage`] is updated.
+    records: Mutex<()>,
 }
 
-/// A pull on behalf of one tenant.
-struct Pull<'a> {
-    reference: &'a Reference,
-    tenant: &'a str,
-    grant: Option<&'a RegistryGrant>,
-    credentials: Option<Credentials>,
+/// The lookup of an image for one attempt.
+pub(super) struct Lookup<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) launch: &'a Launch,
 }
 
-impl Images {
-    /// Returns the image `name` if the attempt's tenant may run it, pulling it first if necessary. Pull
-    /// progress is written to the attempt's directory.
-    pub(super) async fn find(
-        &self,
-        engine: &Engine,
-        config: &Config,
-        launch: &Launch,
-        name: &str,
-    ) -> Result<ImageInspect, Error> {
-        let reference = &name.parse::<Reference>()?;
-        let tenant = launch.params.labels.tenant.as_str();
-        let access = config.policy.image_access(&reference.spellings(), tenant);
-        let grant = config.policy.registry_grant(&reference.registry, tenant);
-        let name = reference.to_string();
-        let is_public = |image: &ImageInspect| {
-            (grant.is_some() || !config.policy.listed_registries_only)
-                && config
-                    .images
-                    .pulled(&name)
-                    .is_some_and(|pulled| pulled.is_public && Some(pulled.id) == image.id)
+impl Lookup<'_> {
+    /// Returns the digest that a name has at its registry, or the ID of a local image.
+    pub(super) async fn resolve(&self, reference: &Reference) -> Result<Resolution, Error> {
+        if let Some(id) = self.local(reference).await?.and_then(|image| image.id) {
+            return Ok(Resolution::confirmed(id));
+        }
+
+        let _same_name = self.shared.pulls.limits.acquire(self.tenant(), &reference.to_string(), 1).await;
+        let error = match self.pull(reference).await {
+            Ok((digest, _)) => return Ok(Resolution::confirmed(digest)),
+            Err(error) => error,
         };
-        let local = match local_image(engine, reference).await? {
-            Some(image) if access == ImageAccess::Offered || is_public(&image) => {
-                config.images.touch(&name);
-                return Ok(image);
+
+        let outage = match &error {
+            Error::Image(images::Error::NotPulled { failure, .. })
+                if failure.kind == FailureKind::Unreachable =>
+            {
+                failure.clone()
             }
-            // A pull would replace the image that the operator has provided.
-            Some(_) if access == ImageAccess::Reserved && config.images.pulled(&name).is_none() => {
-                return Err(Error::Reserved(name));
+            Error::Image(images::Error::Registry { cause: cause @ Denial::Unresolved(_), .. }) => {
+                Failure::other(cause)
             }
-            local => local,
+            _ => return Err(error),
         };
-        let credentials = credentials(config, launch, &reference.registry, grant).await?;
-        let pull = Pull { reference, tenant, grant, credentials };
-        let fingerprint = pull.fingerprint(&self.hasher);
-        let is_verified = |image: &ImageInspect| {
-            lock(&self.verified).get(&fingerprint).is_some_and(|id| image.id.as_ref() == Some(id))
-        };
-        // Check before waiting for the lock, which another tenant's failing pulls can hold for minutes.
-        if let Some(image) = local.filter(is_verified) {
-            config.images.touch(&name);
+        let (digest, _) = self.cached(reference).await?.ok_or(error)?;
+        Ok(Resolution::from_cache(digest, &outage))
+    }
+
+    /// Returns the image that the attempt must run, and pulls it if necessary.
+    pub(super) async fn find(&self) -> Result<ImageInspect, Error> {
+        let reference = images::reference_of(self.launch)?;
+        if let Some(image) = self.local(&reference).await? {
             return Ok(image);
         }
-        // The lock also keeps other pulls from moving the tag before the result has been inspected.
-        let pull_lock = self.pull_lock(&name);
-        let _guard = pull_lock.lock().await;
-        let previous = match local_image(engine, reference).await? {
-            Some(image) if is_verified(&image) || is_public(&image) => {
-                config.images.touch(&name);
-                return Ok(image);
-            }
-            previous => previous,
+
+        let digest = match &self.launch.params.image_digest {
+            Some(digest) => digest.clone(),
+            None => self.resolve(&reference).await?.digest,
         };
-        let image = pull.run(engine, config, &launch.dir).await?;
-        pull.track(config, &image, previous);
-        let mut verified = lock(&self.verified);
-        if verified.len() >= VERIFIED_PULLS_MAX {
-            verified.clear();
-        }
-        verified.extend(image.id.clone().map(|id| (fingerprint, id)));
+        let name = reference.with_digest(&digest).map_err(images::Error::from)?;
+
+        let _same_name = self.shared.pulls.limits.acquire(self.tenant(), &name.to_string(), 1).await;
+        let (_, image) = match self.cached(&name).await? {
+            Some(found) => found,
+            None => self.pull(&name).await?,
+        };
         Ok(image)
     }
 
-    fn pull_lock(&self, name: &str) -> Arc<AsyncMutex<()>> {
-        let mut pull_locks = lock(&self.pull_locks);
-        pull_locks.retain(|_, pull_lock| pull_lock.strong_count() > 0);
-        let pull_lock = pull_locks.get(name).and_then(Weak::upgrade).unwrap_or_default();
-        pull_locks.insert(name.to_owned(), Arc::downgrade(&pull_lock));
-        pull_lock
-    }
-}
-
-impl Pull<'_> {
-    /// Identifies everything that decides whether the pull is allowed.
-    fn fingerprint(&self, hasher: &RandomState) -> u64 {
-        hasher.hash_one((self.reference.to_string(), self.tenant, &self.credentials))
-    }
-
-    async fn run(&self, engine: &Engine, config: &Config, dir: &Path) -> Result<ImageInspect, Error> {
-        let registry = &self.reference.registry;
-        if self.grant.is_none() {
-            let checked = registry::check_unlisted(registry, &config.policy).await;
-            checked.map_err(|cause| Error::Registry { registry: registry.clone(), cause })?;
+    /// Returns the image that was built or loaded on the node under this name, if the tenant may run it. Once the run
+    /// has an ID, that image is returned instead.
+    pub(super) async fn local(&self, reference: &Reference) -> Result<Option<ImageInspect>, Error> {
+        let Shared { config, engine, .. } = self.shared;
+        let Some(image) = self.inspect(reference).await? else { return Ok(None) };
+        if config.images.pulled(&reference.to_string()).is_some_and(|pulled| Some(pulled.id) == image.id) {
+            return Ok(None);
         }
-        let pulled = self.download(engine, dir).await;
-        // Clear the pull progress. From here on, the task reports its own progress.
-        let _ = std::fs::remove_file(dir.join(PROGRESS_FILE));
-        let failed = |cause: String| Error::NotPulled { image: self.reference.to_string(), cause };
-        match pulled {
-            Ok(()) => {}
-            Err(_) if !engine.is_responsive().await => return Err(engine::Error::Unreachable.into()),
-            Err(error) => return Err(failed(self.describe(&error))),
+
+        let may_run = match config.policy.image_access(&reference.spellings(), self.tenant()) {
+            ImageAccess::Offered => true,
+            // A pull would replace the image that the operator has provided.
+            ImageAccess::Reserved => return Err(images::Error::Reserved(reference.to_string()).into()),
+            ImageAccess::Unlisted => {
+                config.policy.docker_engine.tenants.includes(self.tenant())
+                    && !is_in_registry(&image, reference)
+            }
+        };
+        match &self.launch.params.image_digest {
+            _ if !may_run => Ok(None),
+            Some(id) if Some(id) != image.id.as_ref() && reference.with_digest(id).is_ok() => {
+                Ok(engine.image(id).await?)
+            }
+            Some(_) | None => Ok(Some(image)),
         }
-        let gone = || failed("it was removed immediately after the pull".to_owned());
-        local_image(engine, self.reference).await?.ok_or_else(gone)
     }
 
-    async fn download(&self, engine: &Engine, dir: &Path) -> Result<(), engine::Error> {
-        let image = self.reference.to_string();
-        let tenant = self.tenant;
-        let login =
-            self.credentials.as_ref().map(|credentials| credentials.for_engine(&self.reference.registry));
-        tracing::info!(image, tenant, "pulling image");
-        let started_at = Instant::now();
-        let mut last_logged = Instant::now();
+    /// Returns the digest and the image of an earlier pull that the tenant may use.
+    async fn cached(&self, reference: &Reference) -> Result<Option<(String, ImageInspect)>, Error> {
+        let Shared { config, engine, .. } = self.shared;
+        let name = reference.to_string();
+        let Some(pulled) = config.images.pulled(&name) else { return Ok(None) };
+        if !pulled.is_public && !pulled.tenants.contains(self.tenant()) {
+            return Ok(None);
+        }
+        config.images.touch(&name);
+        Ok(engine.image(&pulled.id).await?.map(|image| (pulled.digest, image)))
+    }
+
+    /// Pulls an image, and returns it with its digest.
+    async fn pull(&self, reference: &Reference) -> Result<(String, ImageInspect), Error> {
+        let access = &self.access(reference).await?;
+        let previous = self.inspect(reference).await?;
+        let downloaded = self.download(reference, access).await;
+        // From here on, the task reports its own progress.
+        let _ = std::fs::remove_file(self.launch.dir.join(PROGRESS_FILE));
+        let reported_digest = downloaded?;
+
+        let gone = || {
+            images::Error::not_pulled(reference, Failure::other("it was removed immediately after the pull"))
+        };
+        let digest = match reported_digest {
+            Some(digest) => digest,
+            None => self
+                .inspect(reference)
+                .await?
+                .and_then(|image| repository_digest(&image, reference))
+                .ok_or_else(gone)?,
+        };
+        // The tag may already have moved again.
+        let by_digest = reference.with_digest(&digest).map_err(images::Error::from)?;
+        let image = self.inspect(&by_digest).await?.ok_or_else(gone)?;
+
+        let images = &self.shared.config.images;
+        let _records = self.shared.pulls.records.lock();
+        let is_removable =
+            previous.is_none() || images.pulled(&reference.to_string()).is_some_and(|old| old.is_removable);
+        for name in [&by_digest, reference] {
+            let mut pulled = images
+                .pulled(&name.to_string())
+                .filter(|old| old.digest == digest)
+                .unwrap_or_else(|| PulledImage {
+                    id: image.id.clone().unwrap_or_default(),
+                    digest: digest.clone(),
+                    // An image has two names, but takes its space once.
+                    bytes: if *name == by_digest { image.size.unwrap_or(0).unsigned_abs() } else { 0 },
+                    is_removable,
+                    ..PulledImage::default()
+                });
+            pulled.is_public |= access.is_public;
+            pulled.tenants.insert(self.tenant().to_owned());
+            images.record_pull(&name.to_string(), &pulled);
+        }
+        Ok((digest, image))
+    }
+
+    /// Has the engine pull an image. Returns its digest, if the engine reports that.
+    async fn download(&self, reference: &Reference, access: &Access) -> Result<Option<String>, Error> {
+        let engine = &self.shared.engine;
+        let login = access.credentials.as_ref().map(|credentials| login(credentials, &reference.registry));
         let mut tracker = Tracker::default();
-        for attempt in 1.. {
+        let mut delays = RETRY_DELAYS.into_iter();
+        loop {
             let on_progress = |progress: &PullProgress| {
-                tracker.apply(Update::bytes(progress.bytes, progress.total, format!("pulling {image}")));
-                tracker.save(dir, false);
-                if last_logged.elapsed() >= PROGRESS_LOG_INTERVAL {
-                    last_logged = Instant::now();
-                    tracing::info!(image, bytes = progress.bytes, of = progress.total, "still pulling image");
-                }
+                tracker.apply(Update::bytes(progress.bytes, progress.total, format!("pulling {reference}")));
+                tracker.save(&self.launch.dir, false);
             };
-            let Err(error) = engine.pull(self.reference, login.clone(), on_progress).await else { break };
-            let message = shorten(&error);
-            tracing::warn!(image, tenant, attempt, error = message, "cannot pull image");
-            if error.is_permanent() || is_denial(&message) || attempt == MAX_PULL_ATTEMPTS {
-                return Err(error);
+            let error = match engine.pull(reference, login.clone(), on_progress).await {
+                Ok(digest) => return Ok(digest),
+                Err(_) if !engine.is_responsive().await => return Err(engine::Error::Unreachable.into()),
+                Err(error) => error,
+            };
+
+            let failure = self.explain(&error, reference, access).await;
+            if failure.kind == FailureKind::Denied {
+                self.forget(reference, access);
             }
-            sleep(INITIAL_BACKOFF * 2u32.pow(attempt - 1)).await;
-        }
-        tracing::info!(image, seconds = started_at.elapsed().as_secs(), "pulled image");
-        Ok(())
-    }
-
-    /// Describes a failed pull to the tenant. A registry that the tenant chose can redirect the engine to any
-    /// address, and the engine's message quotes the response, so that message is only classified.
-    fn describe(&self, error: &engine::Error) -> String {
-        let message = shorten(error);
-        if self.grant.is_some() || self.reference.registry.is_docker_hub() {
-            return message;
-        }
-        let cause = if is_denial(&message) {
-            "access was denied"
-        } else if error.is_not_found() {
-            "it was not found"
-        } else {
-            "the request to the registry failed"
-        };
-        format!("{cause} (the agent's log has the details)")
-    }
-
-    /// Records the pulled image for garbage collection, unless its name was on the node before the agent
-    /// first pulled it.
-    fn track(&self, config: &Config, image: &ImageInspect, previous: Option<ImageInspect>) {
-        let name = self.reference.to_string();
-        match (previous, config.images.pulled(&name)) {
-            (Some(_), None) => return,
-            // The pull has taken the old image's only tag, so it can now be removed only by its ID.
-            (Some(old), Some(pulled))
-                if old.id != image.id && old.repo_tags.iter().flatten().count() == 1 =>
-            {
-                config.images.record_pull(&pulled.id, &pulled);
+            match delays.next() {
+                Some(delay) if failure.kind != FailureKind::Denied && !error.is_permanent() => {
+                    sleep(delay).await
+                }
+                _ => return Err(images::Error::not_pulled(reference, failure).into()),
             }
-            _ => {}
         }
-        let pulled = PulledImage {
-            id: image.id.clone().unwrap_or_default(),
-            bytes: image.size.and_then(|size| u64::try_from(size).ok()).unwrap_or(0),
-            is_public: self.grant.is_none() && self.credentials.is_none(),
+    }
+
+    /// Finds out why a pull failed. The engine reports most causes only as text, so Berth asks the registry too.
+    async fn explain(&self, error: &engine::Error, reference: &Reference, access: &Access) -> Failure {
+        let mut failure = Failure::other(error);
+        tracing::warn!(image = %reference, tenant = self.tenant(), %failure, "cannot pull image");
+
+        let program = &self.shared.config.volumes.shim_program;
+        if error.is_not_found() || is_denial(&failure.message) {
+            failure.kind = FailureKind::Denied;
+        } else if let Err(own) = helper::describe(program, access.source(reference), None).await
+            && own.kind != FailureKind::Other
+        {
+            return own;
+        }
+
+        // A registry that the tenant chose can redirect the engine anywhere, and the message quotes the response.
+        if !access.is_listed && !reference.registry.is_docker_hub() {
+            failure.message = "the registry did not provide it (the agent's log has the details)".to_owned();
+        }
+        failure
+    }
+
+    /// Keeps a later outage of the registry from bringing back an image that it has denied.
+    fn forget(&self, reference: &Reference, access: &Access) {
+        let images = &self.shared.config.images;
+        let _records = self.shared.pulls.records.lock();
+        if let Some(mut pulled) = images.pulled(&reference.to_string()) {
+            pulled.tenants.remove(self.tenant());
+            pulled.is_public &= !access.is_public;
+            images.record_pull(&reference.to_string(), &pulled);
+        }
+    }
+
+    /// Returns the engine's image with exactly this name. Engines also match names against ID prefixes and
+    /// search lists, so the result is checked.
+    async fn inspect(&self, reference: &Reference) -> Result<Option<ImageInspect>, engine::Error> {
+        let has_name = |image: &ImageInspect| {
+            let mut names = image.repo_tags.iter().chain(&image.repo_digests).flatten();
+            names.any(|name| name.parse::<Reference>().as_ref() == Ok(reference))
         };
-        config.images.record_pull(&name, &pulled);
+        Ok(self.shared.engine.image(&reference.to_string()).await?.filter(has_name))
+    }
+
+    async fn access(&self, reference: &Reference) -> Result<Access, images::Error> {
+        let config = &self.shared.config;
+        let access = Access::check(&config.policy, &config.secrets, self.launch, reference).await?;
+        access.check_addresses(&reference.registry).await?;
+        Ok(access)
+    }
+
+    fn tenant(&self) -> &str {
+        &self.launch.params.labels.tenant
     }
 }
 
-/// Returns the engine's image with exactly this name. Engines also match names against ID prefixes and
-/// search lists, so the result is checked.
-async fn local_image(engine: &Engine, reference: &Reference) -> Result<Option<ImageInspect>, engine::Error> {
-    let has_name = |image: &ImageInspect| {
-        let mut names = image.repo_tags.iter().chain(&image.repo_digests).flatten();
-        names.any(|name| name.parse::<Reference>().as_ref() == Ok(reference))
-    };
-    Ok(engine.image(reference).await?.filter(has_name))
+/// Writes an image to a file, like `docker save`.
+pub(super) async fn save(engine: &engine::Engine, id: &str, path: &Path) -> Result<(), Error> {
+    let mut file = tokio::fs::File::create(path).await?;
+    let mut chunks = std::pin::pin!(engine.client()?.export_image(id));
+    while let Some(chunk) = engine::next_item(&mut chunks, "export the image").await? {
+        file.write_all(&chunk).await?;
+    }
+    Ok(file.flush().await?)
 }
 
-/// Returns the task's own credentials, or else those that the policy provides for its tenant.
-async fn credentials(
-    config: &Config,
-    launch: &Launch,
-    registry: &Registry,
-    grant: Option<&RegistryGrant>,
-) -> Result<Option<Credentials>, Error> {
-    let Some(name) = &launch.params.container.pull_secret else {
-        let file = grant.and_then(|grant| grant.auth_file.as_deref());
-        return Ok(file.map(|file| Credentials::from_file(file, registry)).transpose()?);
-    };
-    let secrets = config.secrets.clone();
-    let attempt = launch.attempt;
-    let wanted = name.clone();
-    let value = spawn_blocking(move || secrets.fetch_one(attempt, &wanted));
-    let value = value.await.expect("the blocking task does not panic")?;
-    Ok(Some(Credentials::from_secret(name, &value, registry)?))
+/// Returns an image's defaults for its containers.
+pub(super) fn defaults(config: bollard::models::ImageConfig) -> ImageConfig {
+    ImageConfig {
+        user: config.user.unwrap_or_default(),
+        env: config.env.unwrap_or_default(),
+        entrypoint: config.entrypoint.unwrap_or_default(),
+        command: config.cmd.unwrap_or_default(),
+        work_dir: config.working_dir.unwrap_or_default(),
+        stop_signal: config.stop_signal.unwrap_or_default(),
+    }
 }
 
-fn shorten(error: &engine::Error) -> String {
-    let mut message = error.to_string();
-    message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
-    message
+/// Returns true if the image is known to have been pulled from the repository, or pushed to it. With containerd's
+/// image store, which reports a descriptor, a local build has a repository digest too.
+fn is_in_registry(image: &ImageInspect, reference: &Reference) -> bool {
+    image.descriptor.is_none() && repository_digest(image, reference).is_some()
 }
 
+fn repository_digest(image: &ImageInspect, reference: &Reference) -> Option<String> {
+    let mut names = image.repo_digests.iter().flatten().flat_map(|name| name.parse::<Reference>());
+    let found = names.find(|name| reference.with_digest(name.version()).as_ref() == Ok(name))?;
+    Some(found.version().to_owned())
+}
+
+fn login(credentials: &Credentials, registry: &Registry) -> DockerCredentials {
+    let empty = DockerCredentials { serveraddress: Some(login_address(registry)), ..Default::default() };
+    match credentials.clone() {
+        Credentials::Password { username, password } => {
+            DockerCredentials { username: Some(username), password: Some(password), ..empty }
+        }
+        Credentials::IdentityToken(token) => DockerCredentials { identitytoken: Some(token), ..empty },
+    }
+}
+
+/// The engine may reach a registry through a proxy that the agent lacks, so its word for a denial counts too.
 fn is_denial(message: &str) -> bool {
-    ["unauthorized", "no basic auth credentials", "access denied"].iter().any(|words| message.contains(words))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    let message = message.to_lowercase();
+    ["unauthorized", "no basic auth credentials", "denied", "forbidden"]
+        .iter()
+        .any(|words| message.contains(words))
 }

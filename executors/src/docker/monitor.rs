@@ -20,6 +20,7 @@ use super::attempt::Attempt;
 use super::attempt::record::ContainerRecord;
 use super::disconnect::DisconnectEnforcer;
 use super::engine::{self, Connection};
+use super::ownership::{self, Owners};
 use super::recovery::{self, Recovery};
 use super::{Shared, container, orphans};
 use crate::executor::{Event, Health, Launch, Recovered, Registration, exit};
@@ -383,13 +384,14 @@ impl Monitor {
         }
     }
 
-    /// Runs image garbage collection if it is due.
+    /// Removes unused images and makes the agent's trash deletable, if that is due.
     fn collect_images(&mut self) {
         if self.last_image_gc.is_none_or(|at| at.elapsed() >= IMAGE_GC_INTERVAL) {
             self.last_image_gc = Some(Instant::now());
             let shared = Arc::clone(&self.shared);
             self.tasks.spawn(async move {
                 shared.config.images.collect_garbage(&shared.engine).await;
+                ownership::take_back(&shared.engine, &shared.config.trash, Owners::All).await;
                 TaskOutcome::Other
             });
         }

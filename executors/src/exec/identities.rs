@@ -104,7 +104,7 @@ impl Identities {
     ) -> Result<(), String> {
         let connections = Vec::from_iter(cloud_connections(launch, values));
         // An image may lack the libraries that `berth-transfer` needs.
-        let has_image = spec.sandbox.as_ref().is_some_and(|sandbox| sandbox.image.is_some());
+        let has_image = spec.container().is_some();
         let Some(program) = self.program.as_ref().filter(|_| !has_image && !connections.is_empty()) else {
             // The other connections have their secrets in variables.
             let Some((name, _)) = connections.iter().find(|(_, settings)| uses_node_identity(settings))

@@ -38,6 +38,7 @@ impl ReuseKey {
                 run: labels.run,
                 modules: python.preload.clone(),
             }),
+            Program::Container { .. } => None,
             _ => launch.array().map(ReuseKey::Array),
         }
     }

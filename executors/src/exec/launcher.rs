@@ -12,7 +12,6 @@ use std::sync::atomic::Ordering;
 use berth_shim::cgroup::CgroupSet;
 use berth_shim::process::Pidfd;
 use berth_shim::record::{FailureSource, LAUNCH_SPEC_FILE, LaunchSpec, Record};
-use berth_shim::sandbox::image::Image;
 use berth_shim::supervisor::fork_server::ForkedShim;
 use berth_types::reason::EndReason;
 use nix::poll::{PollFd, PollFlags, poll};
@@ -21,10 +20,15 @@ use super::idle_shims::{ReusableShim, ReuseKey};
 use super::request::{LaunchQueue, QueuedLaunch, Request, Spawned, WatcherHandle};
 use super::{Host, endpoint, python};
 use crate::cgroups::{self, CgroupLimits, Cgroups};
+use crate::container::ports;
 use crate::devices;
 use crate::executor::{self, Kind, Launch, exit};
+use crate::images::store::UnpackedImage;
 use crate::secrets::SecretError;
+use container::ContainerPlan;
+pub(super) use container::install_init;
 
+mod container;
 mod launch_spec;
 
 /// Minimum memory limit, in bytes, for a task to reuse resources set up for an earlier task. In a reused
@@ -50,6 +54,10 @@ enum Error {
     Secrets(#[from] SecretError),
     #[error("{0}")]
     Python(#[from] python::Error),
+    #[error("{0}")]
+    Container(#[from] crate::container::Error),
+    #[error("{0}")]
+    Ports(#[from] ports::Error),
     #[error("cannot create the task's network: {0}")]
     Network(String),
     #[error("directory name {0} is not valid UTF-8")]
@@ -74,8 +82,8 @@ impl Error {
             Error::StartedBefore | Error::NotExec | Error::NoCommand | Error::DirName(_) => {
                 FailureSource::Task
             }
-            Error::Devices(devices::Error::Fractional(_)) => FailureSource::Task,
-            Error::Refused(_) => FailureSource::MissingProgram,
+            Error::Devices(devices::Error::Fractional(_)) | Error::Container(_) => FailureSource::Task,
+            Error::Refused(_) | Error::Ports(_) => FailureSource::MissingProgram,
             Error::Python(error) => error.failure_source(),
             Error::Secrets(missing) => missing.failure_source(),
             Error::Devices(_)
@@ -107,13 +115,13 @@ impl Launcher {
 
     /// Launches queued attempts until the executor is dropped.
     pub(super) fn run(self, queue: &LaunchQueue) {
-        while let Some(QueuedLaunch { launch, stopped }) = queue.next() {
+        while let Some(QueuedLaunch { launch, image, stopped }) = queue.next() {
             let attempt = launch.attempt;
             let command = if stopped.load(Ordering::Acquire) {
                 let reason = EndReason::Cancelled("stopped before it started".into());
                 Request::NotStarted { attempt, reason, fault: FailureSource::Task, leaves_group: false }
             } else {
-                self.outcome(&launch, self.launch(&launch, None))
+                self.outcome(&launch, self.launch(&launch, image))
             };
             self.watcher.send(command);
         }
@@ -142,7 +150,7 @@ impl Launcher {
         }
     }
 
-    fn launch(&self, launch: &Launch, image: Option<Image>) -> Result<Spawned, Error> {
+    fn launch(&self, launch: &Launch, image: Option<UnpackedImage>) -> Result<Spawned, Error> {
         let has_memory = launch.params.limits.memory_max.is_none_or(|bytes| bytes >= MIN_MEMORY_FOR_REUSE);
         let key = ReuseKey::of(launch).filter(|_| has_memory);
         let idle = key.as_ref().and_then(|key| self.host.idle_shims.take(key));
@@ -151,13 +159,19 @@ impl Launcher {
         {
             networks.prefer(&launch.name, network);
         }
-        let mut spec = self.build_spec(launch, image)?;
+        let container =
+            image.as_ref().map(|image| ContainerPlan::new(&self.host.config, launch, image)).transpose()?;
+        let mut spec = self.build_spec(launch, container.as_ref())?;
         // An existing file means that the attempt was already started. The lock belongs to the open file
         // description, which the shim inherits, so it is held until the shim exits.
         let mut file = create_spec_file(launch)?;
         file.lock().map_err(Error::LaunchSpec)?;
         launch.reserve_host_ports(self.host.config.registry.as_deref()).map_err(Error::Refused)?;
         endpoint::attach(&self.host, launch, &mut spec).map_err(Error::Network)?;
+        if let Some(container) = container {
+            container.apply(&self.host.config, launch, &mut spec)?;
+            self.host.add_container(&spec, image);
+        }
         let devices =
             self.host.config.devices.allocate(Kind::Exec, launch.attempt, &launch.params.resources)?;
         spec.environment.extend(devices.variables);
@@ -165,7 +179,7 @@ impl Launcher {
             sandbox.devices.extend(devices.paths.iter().map(PathBuf::from));
             sandbox.groups.extend(devices.groups);
         }
-        spec.secrets = self.host.config.secrets.prepare(launch)?;
+        spec.secrets = self.host.config.secrets.prepare(Kind::Exec, launch)?;
         self.host.identities.provide(launch, &mut spec).map_err(Error::Refused)?;
         if let Some(cgroups) = self.host.cgroups() {
             if let Some(preload) = &mut spec.preload

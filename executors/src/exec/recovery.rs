@@ -108,7 +108,11 @@ pub(super) fn recover(host: &Host, watcher: &WatcherHandle, known: Vec<Launch>) 
     for launch in waiting {
         let Launch { attempt, name, dir, .. } = launch;
         watcher.send(Request::AdoptUnknown { attempt, name, dir });
-        found.push(Recovered::Running { attempt, started: Timestamp(clock::wall_ms()), ports: Vec::new() });
+        found.push(Recovered::Running {
+            attempt,
+            started: Timestamp(clock::wall_ms()),
+            ports: host.published_ports(attempt),
+        });
     }
     found
 }
@@ -124,6 +128,9 @@ fn reclaim_resources(host: &Host, known: &[Launch]) {
         .filter_map(|launch| Some((launch, lost::read(&launch.dir, LAUNCH_SPEC_FILE)?)))
         .collect();
     endpoint::recover(host, &running);
+    for (_, spec) in &running {
+        host.add_container(spec, None);
+    }
     if let Some(cgroups) = host.cgroups() {
         for (launch, spec) in &running {
             cgroups.adopt_slot(&launch.name, &spec.cgroups);
@@ -148,7 +155,7 @@ fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> Option<
             let name = launch.name.clone();
             let dir = dir.clone();
             watcher.send(Request::Adopt { attempt, name, dir, started, shim });
-            return Some(Some(Recovered::Running { attempt, started, ports: Vec::new() }));
+            return Some(Some(Recovered::Running { attempt, started, ports: host.published_ports(attempt) }));
         }
         ShimState::Recorded(record) => exit::end(dir, *record),
         ShimState::Gone => match exit::recorded(dir) {

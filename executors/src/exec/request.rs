@@ -17,11 +17,14 @@ use nix::sys::eventfd::EventFd;
 use super::idle_shims::ReusableShim;
 use super::straggler::Straggler;
 use crate::executor::Launch;
+use crate::images::store::UnpackedImage;
 
 /// A queued launch and its cancellation flag.
 #[derive(Debug)]
 pub(super) struct QueuedLaunch {
     pub(super) launch: Launch,
+    /// Set for a `container` task.
+    pub(super) image: Option<UnpackedImage>,
     pub(super) stopped: Arc<AtomicBool>,
 }
 
@@ -87,7 +90,7 @@ impl WatcherHandle {
             dir: launch.dir.clone(),
             stopped: Arc::clone(&stopped),
         });
-        QueuedLaunch { launch, stopped }
+        QueuedLaunch { launch, image: None, stopped }
     }
 }
 

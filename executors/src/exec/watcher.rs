@@ -208,7 +208,7 @@ impl Watcher {
             ShimStatus::Started(at) if watched.started.is_none() => {
                 watched.started = Some(at);
                 watched.forward_stop();
-                self.emit(Event::Started { attempt, at, ports: Vec::new() })
+                self.emit(Event::Started { attempt, at, ports: self.host.published_ports(attempt) })
             }
             ShimStatus::Started(_) | ShimStatus::NotStarted => Ok(()),
         }
@@ -316,7 +316,7 @@ impl Watcher {
         }
         // A short task can end before its start was reported.
         if let (None, Some(at)) = (reported_start, end.started) {
-            self.emit(Event::Started { attempt, at, ports: Vec::new() })?;
+            self.emit(Event::Started { attempt, at, ports: self.host.published_ports(attempt) })?;
         }
         self.emit(Event::Ended { attempt, end })
     }
@@ -395,7 +395,11 @@ impl Watcher {
                         watched.phase = Phase::Supervised { shim, status: None };
                     }
                     if !reported_start {
-                        self.emit(Event::Started { attempt, at: started, ports: Vec::new() })?;
+                        self.emit(Event::Started {
+                            attempt,
+                            at: started,
+                            ports: self.host.published_ports(attempt),
+                        })?;
                     }
                 }
                 recovery::ShimState::Recorded(_)

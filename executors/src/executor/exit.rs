@@ -92,7 +92,7 @@ fn progress(dir: &Path) -> Option<Progress> {
     })
 }
 
-fn convert_failure_source(fault: record::FailureSource) -> FailureSource {
+pub(crate) fn convert_failure_source(fault: record::FailureSource) -> FailureSource {
     match fault {
         record::FailureSource::Task => FailureSource::Task,
         record::FailureSource::Node => FailureSource::Node,

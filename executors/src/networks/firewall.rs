@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -40,7 +40,7 @@ pub(super) const CLOUD_ENDPOINTS: [Ipv4Net; 4] = [
     Ipv4Net::new_assert(Ipv4Addr::new(192, 0, 0, 192), 32),
 ];
 /// The metadata services of AWS and Google Cloud. They need no rules, because tasks cannot use IPv6.
-const CLOUD_ENDPOINTS_V6: [Ipv6Addr; 2] =
+pub(super) const CLOUD_ENDPOINTS_V6: [Ipv6Addr; 2] =
     [Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254), Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)];
 /// Maximum number of attempts to resolve a server's host name.
 const RESOLVE_ATTEMPTS: u32 = 1_000;
@@ -357,16 +357,8 @@ fn block_names(firewall: &Weak<Firewall>, mut names: Vec<String>) {
     tracing::warn!(?names, "cannot resolve these addresses, so tasks are not blocked from reaching them");
 }
 
-/// Returns `true` if a cloud offers services to its hosts at `address`.
-pub(crate) fn is_cloud_endpoint(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(v4) => CLOUD_ENDPOINTS.iter().any(|network| network.contains(&v4)),
-        IpAddr::V6(v6) => CLOUD_ENDPOINTS_V6.contains(&v6),
-    }
-}
-
 /// Returns an error message unless tasks are denied `address` as one of the cloud's host endpoints.
 pub fn cloud_endpoint_error(address: Ipv4Addr) -> Option<String> {
-    (!is_cloud_endpoint(address.into()))
+    (!CLOUD_ENDPOINTS.iter().any(|network| network.contains(&address)))
         .then(|| format!("{address} is not a host endpoint of a cloud, so it needs no permission; remove it"))
 }

@@ -23,6 +23,9 @@ pub struct RegistryGrant {
     pub tenants: Tenants,
     /// Credentials for these tenants, in the format that `docker login` writes.
     pub auth_file: Option<PathBuf>,
+    /// If true, the sandbox pulls without TLS, like the engine from one of its `insecure-registries`.
+    #[serde(default)]
+    pub plain_http: bool,
 }
 
 /// What the policy's `images` say about one image and one tenant.
@@ -106,6 +109,11 @@ impl Policy {
     /// Returns `true` if Berth may need `port`, even if nothing listens on it at the moment.
     pub(crate) fn is_berth_port(&self, port: u16) -> bool {
         DEFAULT_PORTS.contains(&port) || port == WEB_UI_PORT || self.berth_ports.contains(&port)
+    }
+
+    /// Lists the ports for which [`Policy::is_berth_port`] is true.
+    pub(crate) fn all_berth_ports(&self) -> Vec<u16> {
+        DEFAULT_PORTS.chain([WEB_UI_PORT]).chain(self.berth_ports.iter().copied()).collect()
     }
 
     /// Returns the entries of `static_ports` or `publish_ports`, split around Berth's own ports.

@@ -59,6 +59,16 @@ impl Policy {
         self.writable_paths.iter().filter_map(|entry| entry.resolve(&launch.params.labels.tenant)).collect()
     }
 
+    /// Returns true if a task can write to a host directory that other tenants have too.
+    pub(crate) fn shares_files(&self, launch: &Launch) -> bool {
+        let is_exclusive = |entry: &HostPath| {
+            entry.has_placeholder() || entry.tenants.names().is_some_and(|names| names.len() == 1)
+        };
+        self.writable_paths
+            .iter()
+            .any(|entry| entry.tenants.includes(&launch.params.labels.tenant) && !is_exclusive(entry))
+    }
+
     /// Creates the missing `${tenant}` directories of a task's tenant, accessible only to that tenant. A
     /// directory whose parent is missing is skipped, like any path that this node lacks. Can block on an
     /// unresponsive mount.

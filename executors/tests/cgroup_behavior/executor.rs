@@ -45,7 +45,6 @@ impl Fixture {
             secrets: berth_executors::secrets::Secrets::new("/nowhere".into(), None),
             root_dir: dir.path().join("root"),
             volumes: dir.path().join("volumes"),
-            unpacked: "/nowhere".into(),
             python: Default::default(),
             registry: None,
             firewall: Firewall::new(&root(), Vec::new(), Vec::new()),

@@ -363,7 +363,7 @@ fn containers_cannot_take_all_pids_of_the_host() {
 fn writable_layer_and_image_volumes_are_recorded_for_the_disk_quota() {
     let Some(fixture) = privileged_fixture() else { return };
     let image = Image::new(&fixture, "mkdir -m 777 data open", "VOLUME /data");
-    let mut launch = image.script("echo > /data/in-volume; echo > /open/in-layer");
+    let launch = image.script("echo > /data/in-volume; echo > /open/in-layer");
     run(&fixture, &mut fixture.start(), &launch);
     let dirs = engine_dirs(&launch.dir);
     assert_eq!(dirs.len(), 2, "{dirs:?}");

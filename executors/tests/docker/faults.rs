@@ -692,6 +692,7 @@ fn published_port_works_and_survives_restart() {
 fn rejects_non_local_engine_host() {
     let (sink, _events) = sync_channel(1);
     let config = Config {
+        trash: "/nowhere".into(),
         registry: None,
         firewall: berth_executors::networks::Firewall::new("test", Vec::new(), Vec::new()),
         secrets: berth_executors::secrets::Secrets::new("/nowhere".into(), None),

@@ -85,6 +85,7 @@ impl DockerFixture {
                 dir: self.dir.path().join("volumes"),
                 staging_dir: self.dir.path().join("places"),
             },
+            trash: "/nowhere".into(),
             uploads: "/nowhere".into(),
             disconnect_timeouts: Some(DisconnectConfig {
                 shim_program: env!("CARGO_BIN_EXE_berth-shim").into(),

@@ -82,7 +82,7 @@ fn launch(fixture: &DockerFixture, tenant: &str, image: &str) -> Launch {
 
 fn grant(address: &str, tenants: &[&str]) -> RegistryGrant {
     let tenants = Tenants::named(tenants);
-    RegistryGrant { host: address.parse().unwrap(), tenants, auth_file: None }
+    RegistryGrant { host: address.parse().unwrap(), tenants, auth_file: None, plain_http: false }
 }
 
 #[derive(Debug)]
@@ -119,9 +119,13 @@ fn pulls_image_for_concurrent_attempts_and_later_removes_it() {
     drop(agent);
     // Simulate an image that has been unused for two hours.
     let usage_records: Vec<_> = fs::read_dir(fixture.path().join("images")).unwrap().flatten().collect();
-    assert_eq!(usage_records.len(), 1);
-    let usage_record = fs::File::options().write(true).open(usage_records[0].path()).unwrap();
-    usage_record.set_modified(SystemTime::now() - Duration::from_secs(7200)).unwrap();
+    assert_eq!(usage_records.len(), 2, "the tag and the digest");
+    for record in usage_records {
+        fs::File::open(record.path())
+            .unwrap()
+            .set_modified(SystemTime::now() - Duration::from_secs(7200))
+            .unwrap();
+    }
     let mut restarted = Agent::new(Config { sweep_interval: Duration::from_millis(200), ..fixture.config() });
     restarted.executor.recover(Vec::new());
     let exists = || fixture.engine(async |docker| docker.inspect_image(&name).await).is_ok();
@@ -151,8 +155,11 @@ fn cached_private_image_runs_only_for_tenants_that_can_pull_it() {
         let cause = agent.rejection(&with_secret(tenant, secret));
         assert!(cause.contains(expected), "{tenant} {secret:?}: {cause}");
     }
+    assert_eq!(agent.run_to_completion(&with_secret("good", Some("right"))).reason, EndReason::Succeeded);
+
     drop(registry);
     assert_eq!(agent.run_to_completion(&with_secret("good", Some("right"))).reason, EndReason::Succeeded);
+    assert!(agent.rejection(&with_secret("evil", None)).contains("cannot reach"));
     let _ = fixture.engine(async |docker| docker.remove_image(&name, None::<RemoveImageOptions>, None).await);
 }
 
@@ -164,12 +171,18 @@ fn verified_image_starts_while_another_tenant_pulls_it() {
     let policy = Policy { registries: vec![grant(&address, &["good", "evil"])], ..Policy::default() };
     let secrets = Secrets::new("/nowhere".into(), Some(Arc::new(Logins)));
     let mut agent = Agent::new(Config { policy, secrets, ..fixture.config() });
-    let [first, second] = [(); 2].map(|()| {
+    let [first, mut second] = [(); 2].map(|()| {
         let mut launch = launch(&fixture, "good", &name);
         launch.params.container.pull_secret = Some("right".to_owned());
         launch
     });
     assert_eq!(agent.run_to_completion(&first).reason, EndReason::Succeeded);
+    let digests =
+        fixture.engine(async |docker| docker.inspect_image(&name).await).unwrap().repo_digests.unwrap();
+    let digest =
+        digests.iter().find(|digest| digest.starts_with(&address)).and_then(|name| name.split('@').nth(1));
+    second.params.image_digest = digest.map(str::to_owned);
+
     // From here on, the registry never answers.
     drop(registry);
     let silent = TcpListener::bind(&address).unwrap();

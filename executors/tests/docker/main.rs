@@ -1,4 +1,5 @@
-//! Tests of the Docker executor: the executor contract, container escapes and fault injection. All but
+//! Tests of containers, on the engine and in the `sandbox`:
+//! the executor contract, container escapes and fault injection. All but
 //! `unresponsive` need a real engine.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -14,4 +15,5 @@ mod contract;
 mod faults;
 mod fixture;
 mod images;
+mod sandbox;
 mod unresponsive;

@@ -42,6 +42,7 @@ fn executor(engine: &HungEngine) -> (DockerExecutor, Receiver<Event>) {
             dir: "/nowhere".into(),
             staging_dir: "/nowhere".into(),
         },
+        trash: "/nowhere".into(),
         uploads: "/nowhere".into(),
     };
     let (sink, events) = sync_channel(64);

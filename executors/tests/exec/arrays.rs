@@ -261,3 +261,32 @@ fn has_no_cgroups(fixture: &ExecFixture) -> bool {
         ExecFixture::cgroup_dirs(&fixture.cgroup_root).into_iter().map(|root| root.join("attempts"));
     !attempts.flat_map(|dir| fs::read_dir(dir).unwrap().flatten()).any(|entry| entry.path().is_dir())
 }
+
+#[test]
+fn every_task_sees_its_own_limits_and_home() {
+    const SCRIPT: &str = r#"
+        cd /sys/fs/cgroup
+        cat memory.max memory/memory.limit_in_bytes cpu.max cpu/cpu.cfs_quota_us 2>/dev/null | cut -d' ' -f1
+        grep -qx $$ cgroup.procs memory/cgroup.procs 2>/dev/null || echo another cgroup
+        find . -mindepth 2 -type d
+        test -r /sys/devices/system/cpu/online || echo no processors
+        test ! -e /etc/passwd || grep -q ":$(id -u)::$HOME:" /etc/passwd || echo another home
+        echo $LANG"#;
+
+    for (is_array, is_shared) in [(false, false), (true, false), (true, true)] {
+        SHARED.set(is_shared);
+        let Some(mut array) = Array::new() else { return };
+        IN_ARRAY.set(is_array);
+
+        for _ in 0..3 {
+            let mut launch = array.fixture.script(SCRIPT);
+            launch.params.user = Some(USER);
+            launch.params.limits.memory_max = Some(64 << 20);
+            launch.params.limits.cpu_max = Some(500);
+            assert_eq!(array.agent.run_to_completion(&launch).reason, EndReason::Succeeded);
+
+            let printed = array.fixture.read_log(&launch, Stream::Stdout);
+            assert_eq!(String::from_utf8_lossy(&printed), "67108864\n50000\nC.UTF-8\n");
+        }
+    }
+}

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use berth_executors::exec::IsolationChoice::Best;
-use berth_executors::executor::{Executor, Health, Launch, Program};
+use berth_executors::executor::{Executor, Health, Launch};
 use berth_executors::policy::{Grant, Policy, Tenants};
 use berth_executors::secrets::{SecretError, SecretSource, Secrets};
 use berth_shim::log::Stream;

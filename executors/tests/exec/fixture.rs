@@ -118,7 +118,6 @@ impl ExecFixture {
             isolation: self.isolation,
             root_dir: self.dir.path().join("root"),
             volumes: self.dir.path().join("volumes"),
-            unpacked: self.dir.path().join("unpacked"),
             python: PythonConfig { cache: self.dir.path().join("venvs"), ..self.python.clone() },
             registry: None,
             firewall: Firewall::new(&self.cgroup_root, Vec::new(), self.policy.cloud_endpoints.clone()),

@@ -122,6 +122,24 @@ pub struct Reference {
 }
 
 impl Reference {
+    /// Returns the path within the registry, such as `library/postgres`.
+    pub fn repository(&self) -> &str {
+        &self.repository
+    }
+
+    /// Returns the tag or the digest.
+    pub fn version(&self) -> &str {
+        &self.version[1..]
+    }
+
+    /// Returns the name of the image with this digest in the same repository.
+    ///
+    /// # Errors
+    /// Returns an error if the digest is invalid, or makes the name too long.
+    pub fn with_digest(&self, digest: &str) -> Result<Reference, Error> {
+        format!("{}/{}@{digest}", self.registry, self.repository).parse()
+    }
+
     /// Returns the ways in which an operator might write this image, with and without its version.
     pub fn spellings(&self) -> Vec<String> {
         let mut names = vec![format!("{}/{}", self.registry, self.repository)];

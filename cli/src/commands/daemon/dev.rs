@@ -96,6 +96,7 @@ impl Dev {
         }
         daemons::remove_cgroup(&cgroup);
         daemons::unmount_secrets(&dir.path().join("agent"));
+        Box::pin(berth_executors::docker::take_back_files(&dir.path().join("agent"))).await;
         let path = dir.path().to_owned();
         dir.close().unwrap_or_else(|error| warn(&format!("cannot remove {}: {error}", path.display())));
         result.map_err(|failure| match failure.exit() {
@@ -136,7 +137,7 @@ impl Dev {
             host_network: true.into(),
             no_sandbox: true,
             // The only user is the host's own, who builds images locally.
-            images: vec!["*".to_owned().into()],
+            docker_engine: true.into(),
             static_ports: all_ports(),
             publish_ports: all_ports(),
             ..config::Policy::default()

@@ -19,6 +19,7 @@ use crate::launch::{self, ExecArgs};
 use crate::log::Stream;
 use crate::process::Pidfd;
 use crate::record::{LAUNCH_SPEC_FILE, LaunchSpec, Record};
+use crate::sandbox::container::Credentials;
 use crate::sandbox::{self, SecurityContext};
 use crate::supervisor::control::{Client, Reply, Request};
 use crate::supervisor::lifecycle;
@@ -73,12 +74,15 @@ impl ExecProcess {
         let dir = fs::canonicalize(dir).map_err(|_| Error::NotRunning)?;
         let mut spec =
             LaunchSpec::read(&dir.join(LAUNCH_SPEC_FILE)).ok().flatten().ok_or(Error::NotRunning)?;
-        let task = task_pidfd(&dir).map_err(|_| Error::NotRunning)?;
+        let (pid, task) = task_pidfd(&dir).map_err(|_| Error::NotRunning)?;
         // Open host resources now, because they are not visible after setns(2).
         let cgroup = spec.cgroups.unified.as_deref().map(launch::open_dir).transpose();
         let cgroup = cgroup.map_err(prepare("open the task's cgroup"))?;
         let v1_tasks_files = launch::open_v1_tasks_files(&spec).map_err(prepare("open the task's cgroup"))?;
         lifecycle::substitute_secrets(&mut spec)?;
+        // If the PID has been reused by now, entering the other namespaces through the pidfd fails.
+        let credentials = spec.container().map(|container| Credentials::of_init(pid, container));
+        let credentials = credentials.transpose().map_err(|_| Error::NotRunning)?;
         let namespaces = namespaces_of(&spec);
         if !namespaces.is_empty() {
             setns(&task, namespaces).map_err(|error| match error {
@@ -91,7 +95,7 @@ impl ExecProcess {
         spec.environment.extend(request.environment);
         let work_dir = spec.work_dir(&dir);
         let program = launch::resolve_program(&spec, &work_dir, None)?;
-        let security = spec.sandbox.as_ref().map(SecurityContext::new);
+        let security = spec.sandbox.as_ref().map(|sandbox| SecurityContext::new(sandbox, credentials));
         let (stdio, input, outputs) = match request.terminal {
             Some(size) => terminal(size, spec.sandbox.as_ref().and_then(|sandbox| sandbox.user)),
             None => pipes(),
@@ -145,8 +149,8 @@ impl ChildSetup<'_> {
     }
 }
 
-/// Returns a pidfd for the task's init process, or for the task itself if it has no PID namespace.
-fn task_pidfd(dir: &Path) -> io::Result<Pidfd> {
+/// Returns the PID and a pidfd for the task's init process, or for the task itself if it has no PID namespace.
+fn task_pidfd(dir: &Path) -> io::Result<(i32, Pidfd)> {
     let mut shim = Client::connect(dir)?;
     let ended = || io::Error::from(io::ErrorKind::NotFound);
     let mut query_pid = || match shim.call(Request::Status)? {
@@ -159,7 +163,7 @@ fn task_pidfd(dir: &Path) -> io::Result<Pidfd> {
     let pid: i32 = query_pid()?;
     let task = Pidfd::open(pid)?;
     // If the shim still reports the same PID, it has not reaped the process, so the PID was not reused.
-    if query_pid()? == pid { Ok(task) } else { Err(ended()) }
+    if query_pid()? == pid { Ok((pid, task)) } else { Err(ended()) }
 }
 
 fn namespaces_of(spec: &LaunchSpec) -> CloneFlags {

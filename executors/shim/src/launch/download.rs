@@ -2,7 +2,7 @@
 //! same access rights and resource limits as the task.
 
 use std::fs::{self, File, Permissions};
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -54,22 +54,25 @@ pub(crate) fn download_all(files: &[FileSpec]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn agent() -> Agent {
-    let roots = rustls_native_certs::load_native_certs().certs;
-    let roots: Vec<_> =
-        roots.iter().map(|certificate| Certificate::from_der(certificate).to_owned()).collect();
+/// Returns TLS settings that trust the host's certificate authorities, in addition to `roots`.
+pub(crate) fn tls_config(mut roots: Vec<Certificate<'static>>) -> TlsConfig {
+    let native = rustls_native_certs::load_native_certs().certs;
+    roots.extend(native.iter().map(|certificate| Certificate::from_der(certificate).to_owned()));
     #[expect(
         deprecated,
         reason = "the other crypto providers offer a newer key exchange, but take minutes to build"
     )]
     let provider = ring::default_provider();
-    let tls = TlsConfig::builder()
+    TlsConfig::builder()
         .provider(TlsProvider::Rustls)
         .unversioned_rustls_crypto_provider(Arc::new(provider))
         .root_certs(RootCerts::Specific(Arc::new(roots)))
-        .build();
+        .build()
+}
+
+fn agent() -> Agent {
     let config = Agent::config_builder()
-        .tls_config(tls)
+        .tls_config(tls_config(Vec::new()))
         .timeout_connect(Some(CONNECT_TIMEOUT))
         .timeout_recv_response(Some(READ_TIMEOUT))
         .timeout_per_read(Some(READ_TIMEOUT))
@@ -121,23 +124,26 @@ fn finish(path: &Path, partial: &Path, executable: bool) -> io::Result<()> {
 
 /// Unpacks a plain, gzip or zstd tar archive into `path`. Entries cannot escape the directory, and their
 /// owners are ignored.
-pub(crate) fn unpack_to(path: &Path, archive: &Path) -> io::Result<()> {
-    let mut file = File::open(archive)?;
-    let mut magic = [0; 4];
-    let _ = file.read(&mut magic)?;
-    file.rewind()?;
-    let decompressed: Box<dyn Read> = match magic {
-        [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(file)),
-        [0x28, 0xb5, 0x2f, 0xfd] => Box::new(zstd::Decoder::new(file)?),
-        [b'P', b'K', ..] => {
-            return Err(io::Error::other("zip archives are not supported; use a tar archive"));
-        }
-        _ => Box::new(file),
-    };
+fn unpack_to(path: &Path, archive: &Path) -> io::Result<()> {
+    let decompressed = decompress(File::open(archive)?)?;
     fs::create_dir_all(path)?;
     let mut archive = tar::Archive::new(decompressed.take(UNPACKED_MAX));
     archive.set_preserve_permissions(false);
     archive.unpack(path)
+}
+
+/// Returns the tar archive in a plain, gzip or zstd stream.
+pub(crate) fn decompress<'a>(mut input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    let mut magic = Vec::new();
+    input.by_ref().take(4).read_to_end(&mut magic)?;
+    let whole = io::Cursor::new(magic.clone()).chain(input);
+
+    match magic[..] {
+        [0x1f, 0x8b, ..] => Ok(Box::new(MultiGzDecoder::new(whole))),
+        [0x28, 0xb5, 0x2f, 0xfd] => Ok(Box::new(zstd::Decoder::new(whole)?)),
+        [b'P', b'K', ..=8, _] => Err(io::Error::other("zip archives are not supported; use a tar archive")),
+        _ => Ok(Box::new(whole)),
+    }
 }
 
 /// Builds a failure whose message includes the error's source, because a `tar` error alone names only the

@@ -2,14 +2,35 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use nix::unistd::{Gid, Uid, fchown};
 
-use crate::INPUTS_DIR;
+use crate::launch::run_dir;
 use crate::launch::secrets::SecretDir;
 use crate::record::{FileSource, FileSpec, Part};
+use crate::{INPUTS_DIR, OUTPUT_FILE, TASK_DIR, TMP_DIR, WORK_DIR};
+
+/// Keeps the directories, the output and the secrets of the attempt in `dir` usable after its container has
+/// switched to another user. The task must not have started.
+///
+/// # Errors
+/// Returns an error if one of them does not exist, or the disk is full.
+pub fn open_to_all_users(dir: &Path, run_dir: Option<&Path>, secrets: Option<&SecretDir>) -> io::Result<()> {
+    // The output exists from the start, so that one user can add to what another has written.
+    File::options().append(true).create(true).open(dir.join(OUTPUT_FILE))?;
+    let owner = dir.join(TASK_DIR).metadata()?;
+    std::os::unix::fs::chown(dir.join(OUTPUT_FILE), Some(owner.uid()), Some(owner.gid()))?;
+
+    for (path, mode) in [(TASK_DIR, 0o777), (WORK_DIR, 0o777), (TMP_DIR, 0o1777), (OUTPUT_FILE, 0o666)] {
+        fs::set_permissions(dir.join(path), Permissions::from_mode(mode))?;
+    }
+    if let Some(run_dir) = run_dir {
+        run_dir::open_to_all_users(run_dir)?;
+    }
+    secrets.map_or(Ok(()), SecretDir::open_to_all_users)
+}
 
 /// Writes the inline files into the working directory `dir`, which must not be in use yet, and moves the staged
 /// files there.

@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use super::{DEFAULT_PATH, Error};
+use super::Error;
 use crate::record::LaunchSpec;
-use crate::sandbox::{Sandbox, image};
+use crate::sandbox::Sandbox;
 
 /// Returns the command's path as given if it contains a slash, otherwise the first match in the task's
 /// `PATH`.
@@ -17,23 +17,18 @@ pub(crate) fn resolve_program(
 ) -> Result<PathBuf, Error> {
     let program = &spec.command[0];
     let is_hidden = |path: &Path| sandbox.is_some_and(|sandbox| !sandbox.is_visible(path));
-    let image = spec.sandbox.as_ref().and_then(|sandbox| sandbox.image.as_deref());
     if program.contains('/') {
         let path = work_dir.join(program);
-        return if image.is_none() && is_hidden(&path) && path.exists() {
+        return if spec.container().is_none() && is_hidden(&path) && path.exists() {
             Err(Error::NotVisible(program.clone()))
         } else {
             Ok(program.into())
         };
     }
-    let path = spec.environment.iter().rev().find(|(key, _)| key == "PATH");
-    let path = path.map_or(DEFAULT_PATH, |(_, value)| value);
+    let path = spec.search_path();
     let candidates = || std::env::split_paths(path).map(|dir| work_dir.join(dir).join(program));
-    let sandbox_metadata = |path: &Path| {
-        if is_hidden(path) { image::find(image?, path)?.metadata().ok() } else { fs::metadata(path).ok() }
-    };
-    let found = candidates().find(|path| sandbox_metadata(path).is_some_and(is_executable));
-    let exists_on_host = |path: &PathBuf| image.is_none() && fs::metadata(path).is_ok_and(is_executable);
+    let exists_on_host = |path: &PathBuf| fs::metadata(path).is_ok_and(is_executable);
+    let found = candidates().find(|path| !is_hidden(path) && exists_on_host(path));
     found.ok_or_else(|| match candidates().find(exists_on_host) {
         Some(host_path) => Error::NotVisible(host_path.display().to_string()),
         // Omit the task's `PATH` from this user-facing error, because it may contain a secret.

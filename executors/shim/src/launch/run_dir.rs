@@ -48,7 +48,22 @@ pub fn create(dir: &Path, needs_files: bool, user: Option<u32>) -> Result<(), Er
 /// See [`Error`].
 pub fn make_group_writable(dir: &Path) -> Result<(), Error> {
     let failed = |source| Error::Create { dir: dir.display().to_string(), source };
-    fs::set_permissions(dir, Permissions::from_mode(0o2770)).map_err(failed)
+    add_permissions(dir, 0o2770).map_err(failed)
+}
+
+/// Lets every user of a container write to the directory, provided that one of its ancestors keeps the host's users
+/// out. The agent's data directory does.
+pub(super) fn open_to_all_users(dir: &Path) -> io::Result<()> {
+    let is_private =
+        |ancestor: &Path| ancestor.metadata().is_ok_and(|found| found.permissions().mode() & 0o001 == 0);
+    if dir.canonicalize()?.ancestors().skip(1).any(is_private) {
+        add_permissions(dir, 0o777)?;
+    }
+    Ok(())
+}
+
+fn add_permissions(dir: &Path, bits: u32) -> io::Result<()> {
+    fs::set_permissions(dir, Permissions::from_mode(dir.metadata()?.permissions().mode() | bits))
 }
 
 /// Changes the owner of a path to `user` and the group with the same ID.

@@ -8,7 +8,7 @@
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, chown, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
 use crate::launch::run_dir::chown_to;
@@ -146,6 +146,25 @@ impl SecretDir {
     /// Returns the subdirectory for inline files that contain secrets. It is mounted in the sandbox.
     pub fn files(&self) -> PathBuf {
         self.0.join(FILES)
+    }
+
+    /// Lets every user of a container read the files, like Docker's secrets. The agent's directory keeps the host's
+    /// users out.
+    ///
+    /// # Errors
+    /// Returns an error if the directory no longer exists.
+    pub fn open_to_all_users(&self) -> io::Result<()> {
+        for entry in fs::read_dir(self.files())? {
+            let path = entry?.path();
+            let is_executable = path.metadata()?.mode() & 0o100 != 0;
+            fs::set_permissions(
+                &path,
+                fs::Permissions::from_mode(if is_executable { 0o555 } else { 0o444 }),
+            )?;
+            // OpenSSH refuses a readable key only if it belongs to the caller.
+            chown_to(&path, nix::unistd::geteuid().is_root().then_some(crate::VOLUME_OWNER))?;
+        }
+        fs::set_permissions(self.files(), fs::Permissions::from_mode(0o755))
     }
 
     /// Writes environment variables with their secrets substituted, each as `NAME=VALUE` and a NUL byte, to a file

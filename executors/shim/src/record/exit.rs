@@ -88,6 +88,16 @@ pub struct ExitRecord {
     pub log_ends: LogEnds,
 }
 
+impl Outcome {
+    /// Converts the exit code of a container's init, which reports death by signal n as 128 + n.
+    pub fn of_container(code: i32) -> Outcome {
+        match code {
+            129..=159 => Outcome::Signaled(code - 128),
+            code => Outcome::Exited(code),
+        }
+    }
+}
+
 impl ExitRecord {
     /// Creates a record with only an outcome and a finish time.
     pub fn new(outcome: Outcome, finished_ms: u64) -> ExitRecord {

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::signal::Signal;
 
-use super::{Error, Fields, Record, SandboxSpec};
+use super::{ContainerSpec, Error, Fields, Record, SandboxSpec};
 use crate::cgroup::CgroupSet;
-use crate::launch::WORK_DIR;
 use crate::launch::secrets::SecretDir;
+use crate::launch::{DEFAULT_PATH, WORK_DIR};
 use crate::process::Process;
 use crate::project::{PROJECT_IN_SANDBOX, Project};
 
@@ -322,6 +322,20 @@ impl DisconnectSpec {
 }
 
 impl LaunchSpec {
+    /// Returns the settings of the task's container, if it runs an image.
+    pub fn container(&self) -> Option<&ContainerSpec> {
+        self.sandbox.as_ref()?.container.as_deref()
+    }
+
+    /// Returns the task's `PATH`.
+    pub(crate) fn search_path(&self) -> &str {
+        self.variable("PATH").unwrap_or(DEFAULT_PATH)
+    }
+
+    pub(crate) fn variable(&self, wanted: &str) -> Option<&str> {
+        self.environment.iter().rfind(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
+    }
+
     /// Returns the project that the attempt in `dir` works on, if it has one.
     pub(crate) fn project_in(&self, dir: &Path) -> Option<Project> {
         let mut project =
@@ -332,7 +346,9 @@ impl LaunchSpec {
 
     /// Returns the working directory of the attempt in `dir`, as its task sees it.
     pub fn work_dir(&self, dir: &Path) -> PathBuf {
-        if self.project.is_some() && self.sandbox.is_some() {
+        if let Some(container) = self.container() {
+            container.work_dir.clone()
+        } else if self.project.is_some() && self.sandbox.is_some() {
             PROJECT_IN_SANDBOX.into()
         } else {
             dir.join(WORK_DIR)

@@ -1,16 +1,17 @@
 //! The sandbox section of the launch spec.
 
+use std::io;
 use std::path::PathBuf;
 
-use super::{Error, Fields};
+use super::{ContainerSpec, Error, Fields};
 
 /// The sandbox settings of a task: the files that it can see, its user and its privileges.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxSpec {
     /// An empty directory on which each task mounts its root file system, in its own mount namespace.
     pub root: PathBuf,
-    /// A root file system to use instead of the host's system directories.
-    pub image: Option<PathBuf>,
+    /// The image to run instead of the host's system directories.
+    pub container: Option<Box<ContainerSpec>>,
     /// If true, only shared libraries and the files needed for DNS and TLS are mounted from the host's system
     /// directories. For a task that can bypass file permissions.
     pub minimal_root: bool,
@@ -21,6 +22,8 @@ pub struct SandboxSpec {
     /// The UID that owns the files in `writable_paths` on disk. Inside the sandbox, these files appear to
     /// belong to the task's user. `None` disables this ID mapping.
     pub writable_paths_owner: Option<u32>,
+    /// If true, other tenants can see one of the `writable_paths`, so new files must not be world-readable.
+    pub shares_files: bool,
     /// The task's UID, which is also its GID. `None` if the agent is not root, in which case the task runs as
     /// the agent's user.
     pub user: Option<u32>,
@@ -65,10 +68,21 @@ pub struct VolumeSpec {
     pub read_only: bool,
 }
 
+impl VolumeSpec {
+    /// Names the volume in an error, whose kind `InvalidInput` tells it from other failures to plan a sandbox.
+    pub(crate) fn mount_error(&self, cause: &io::Error) -> io::Error {
+        let message = format!("cannot mount a volume at {}: {cause}", self.target.display());
+        io::Error::new(io::ErrorKind::InvalidInput, message)
+    }
+}
+
 impl SandboxSpec {
     pub(super) fn write_fields(&self, fields: &mut Fields) {
         fields.put("root", self.root.display());
-        fields.put_optional("image", self.image.as_ref().map(|path| path.display()));
+        if let Some(container) = &self.container {
+            fields.put("container", serde_json::to_string(container).expect("the paths are valid UTF-8"));
+        }
+        fields.put("shares_files", self.shares_files);
         fields.put("minimal_root", self.minimal_root);
         for path in &self.read_only_paths {
             fields.put("shows", path.display());
@@ -114,9 +128,11 @@ impl SandboxSpec {
             target: target.into(),
             read_only: read_only == "true",
         });
+        let container = fields.all("container").next().map(serde_json::from_str).transpose();
         Ok(Some(SandboxSpec {
             root,
-            image: fields.get("image")?,
+            container: container.map_err(|_| Error::Field("container"))?,
+            shares_files: fields.require("shares_files")?,
             minimal_root: fields.get("minimal_root")?.unwrap_or_default(),
             read_only_paths: paths("shows"),
             writable_paths: paths("shares"),

@@ -1,50 +1,76 @@
-//! ID-mapped mounts for volumes and writable host directories. On disk, their files belong to a UID that no
-//! process runs as, and each task sees them as its own. See mount_setattr(2).
+//! ID-mapped mounts for volumes, image layers and writable host directories. On disk, their files belong to IDs
+//! that no task runs as, and each task sees them as its own. See mount_setattr(2).
 
 use std::ffi::{CStr, CString};
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
+use nix::sched::{CloneFlags, setns};
+use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{Signal, kill};
-use nix::sys::wait::waitpid;
-use nix::unistd::{Pid, pause};
+use nix::sys::wait::{WaitStatus, waitpid};
+use nix::unistd::{Gid, Pid, Uid, pause, setgroups, setresgid, setresuid};
+use serde::{Deserialize, Serialize};
 
+use super::ids::{IdMap, Owner, OwnerMap, RANGE_LEN, VOLUME_OWNER};
 use crate::record::VolumeSpec;
 use crate::sys::{self, MountAttributes, Namespaces};
 
-/// The on-disk owner of volume files. It is outside the default UID range for runs, and no process runs as
-/// it.
-pub const VOLUME_OWNER: u32 = 0x7000_0000 - 1;
+/// The number of a volume's entries that are searched for one that belongs to a task's user.
+const SEARCHED_ENTRIES_MAX: usize = 256;
 
 /// A bind mount that is not yet attached to the mount tree. See open_tree(2).
 #[derive(Debug)]
 pub(crate) struct DetachedMount(OwnedFd);
 
 impl DetachedMount {
-    /// Creates a mount of a volume in which its files appear to belong to `user` and `group`.
+    /// Creates a mount of a volume for a task that has only one user.
     ///
     /// # Errors
     /// Returns an error if the directory does not exist, or its file system does not support ID-mapped
     /// mounts.
-    pub(crate) fn volume(spec: &VolumeSpec, user: u32, group: u32) -> io::Result<DetachedMount> {
-        let attributes = if spec.read_only { MountAttributes::READ_ONLY } else { MountAttributes::NONE };
-        DetachedMount::new(
-            &spec.source,
-            attributes,
-            Some(&IdMapping::single(VOLUME_OWNER, user, group)?),
-            false,
-        )
+    pub(crate) fn volume(spec: &VolumeSpec, user: Owner) -> io::Result<DetachedMount> {
+        let unchanged = IdMap::range(VOLUME_OWNER, VOLUME_OWNER, RANGE_LEN);
+        DetachedMount::container_volume(spec, unchanged.into(), Some(user))
     }
 
-    /// Creates a recursive bind mount of a host directory, with an ID mapping.
+    /// Creates a mount of a volume whose owners appear according to `map`.
+    ///
+    /// `unprivileged` is the host's view of the task's user, unless that is root in a container. Such a user
+    /// cannot take over a volume with chown(2), so it appears as the owner of one in which it has nothing yet.
+    pub(crate) fn container_volume(
+        spec: &VolumeSpec,
+        mut map: OwnerMap,
+        unprivileged: Option<Owner>,
+    ) -> io::Result<DetachedMount> {
+        if let Some(user) = unprivileged {
+            let is_own = |file: &fs::Metadata| map.users.get(file.uid()) == Some(user.user);
+            let top = fs::metadata(&spec.source)?;
+            let entries = fs::read_dir(&spec.source)?.take(SEARCHED_ENTRIES_MAX).flatten();
+            let has_own_entry = entries.flat_map(|entry| entry.metadata()).any(|file| is_own(&file));
+            if !is_own(&top) && !has_own_entry {
+                // An operator may have restored the directory as root, whom a task must never stand for.
+                let stored = |id| {
+                    if (VOLUME_OWNER..VOLUME_OWNER + RANGE_LEN).contains(&id) { id } else { VOLUME_OWNER }
+                };
+                map = map.with_exchange(Owner { user: stored(top.uid()), group: stored(top.gid()) }, user);
+            }
+        }
+
+        let attributes = if spec.read_only { MountAttributes::READ_ONLY } else { MountAttributes::NONE };
+        DetachedMount::new(&spec.source, attributes, Some(&UserNamespace::new(&map)?), false)
+    }
+
+    /// Creates a recursive bind mount of a directory, with an ID mapping.
     ///
     /// # Errors
     /// Returns an error if one of the file systems does not support ID-mapped mounts.
-    pub(crate) fn writable_path(dir: &Path, mapping: &IdMapping) -> io::Result<DetachedMount> {
+    pub(crate) fn mapped(dir: &Path, mapping: &UserNamespace) -> io::Result<DetachedMount> {
         DetachedMount::new(dir, MountAttributes::NONE, Some(mapping), true)
     }
 
@@ -56,10 +82,15 @@ impl DetachedMount {
         DetachedMount::new(path, attributes, None, true)
     }
 
+    /// Copies a tree of mounts with their attributes. Unlike the other constructors, it keeps devices usable.
+    pub(crate) fn copy(path: &Path) -> io::Result<DetachedMount> {
+        Ok(DetachedMount(sys::open_tree(&CString::new(path.as_os_str().as_bytes())?, true)?))
+    }
+
     fn new(
         dir: &Path,
         attributes: MountAttributes,
-        mapping: Option<&IdMapping>,
+        mapping: Option<&UserNamespace>,
         recursive: bool,
     ) -> io::Result<DetachedMount> {
         let mount = sys::open_tree(&CString::new(dir.as_os_str().as_bytes())?, recursive)?;
@@ -70,81 +101,117 @@ impl DetachedMount {
 
     /// Attaches the mount at an existing path.
     pub(crate) fn attach(&self, at: &CStr) -> Result<(), Errno> {
-        sys::attach_mount(self.0.as_fd(), at)
+        sys::attach_mount(self.0.as_fd(), nix::fcntl::AT_FDCWD, at)
+    }
+
+    /// Attaches the mount on an open file or directory.
+    pub(crate) fn attach_on(&self, target: BorrowedFd<'_>) -> Result<(), Errno> {
+        sys::attach_mount(self.0.as_fd(), target, c"")
     }
 }
 
-/// Creates an ID-mapped mount at the spec's target in this process's mount namespace. The source is a volume,
-/// or a host directory if `owner` is set.
-pub(crate) fn mount_for_user(spec: &VolumeSpec, user: u32, group: u32, owner: Option<u32>) -> io::Result<()> {
-    let mount = match owner {
-        Some(owner) => DetachedMount::writable_path(&spec.source, &IdMapping::swap(owner, user, group)?)?,
-        None => DetachedMount::volume(spec, user, group)?,
-    };
-    Ok(mount.attach(&CString::new(spec.target.as_os_str().as_bytes())?)?)
+impl AsFd for DetachedMount {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
 }
 
-/// The ID mapping of a mount, in the form of a user namespace that this file descriptor keeps alive.
+/// An ID-mapped mount that the agent passes to a container engine, whose own bind mounts map no owners.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct EngineMount {
+    pub source: PathBuf,
+    /// An existing directory in the agent's mount namespace.
+    pub target: PathBuf,
+    /// The user that the container starts as.
+    pub user: Owner,
+    pub kind: EngineMountKind,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub enum EngineMountKind {
+    Volume,
+    /// A directory in which the files of the container's user are stored with this ID.
+    OwnedBy(u32),
+}
+
+impl EngineMount {
+    pub(crate) fn create(&self) -> io::Result<()> {
+        let mount = match self.kind {
+            EngineMountKind::OwnedBy(owner) => {
+                DetachedMount::mapped(&self.source, &UserNamespace::exchanging(owner, self.user)?)?
+            }
+            EngineMountKind::Volume => {
+                let spec =
+                    VolumeSpec { source: self.source.clone(), target: self.target.clone(), read_only: false };
+                let unprivileged = (self.user.user != 0).then_some(self.user);
+                DetachedMount::container_volume(
+                    &spec,
+                    IdMap::range(VOLUME_OWNER, 0, RANGE_LEN).into(),
+                    unprivileged,
+                )?
+            }
+        };
+        Ok(mount.attach(&CString::new(self.target.as_os_str().as_bytes())?)?)
+    }
+}
+
+/// A user namespace that this file descriptor keeps alive. It also serves as the ID mapping of mounts.
 #[derive(Debug)]
-pub(crate) struct IdMapping(OwnedFd);
+pub(crate) struct UserNamespace(pub(crate) OwnedFd);
 
-impl IdMapping {
-    /// Maps `owner` to `user` and `group`. All other IDs are unmapped and appear as `nobody`.
-    fn single(owner: u32, user: u32, group: u32) -> io::Result<IdMapping> {
-        IdMapping::new(&format!("{owner} {user} 1"), &format!("{owner} {group} 1"))
+impl UserNamespace {
+    /// Creates a mapping that exchanges the ID `owner` with `user`. All other IDs map to themselves.
+    pub(crate) fn exchanging(owner: u32, user: Owner) -> io::Result<UserNamespace> {
+        UserNamespace::new(&OwnerMap::from(IdMap::identity()).with_exchange(Owner::both(owner), user))
     }
 
-    /// Creates a mapping that swaps the ID `owner` with the UID `user` and with the GID `group`. All other
-    /// IDs map to themselves.
-    pub(crate) fn swap(owner: u32, user: u32, group: u32) -> io::Result<IdMapping> {
-        IdMapping::new(&swap_map(owner, user), &swap_map(owner, group))
-    }
-
-    fn new(uid_map: &str, gid_map: &str) -> io::Result<IdMapping> {
+    pub(crate) fn new(map: &OwnerMap) -> io::Result<UserNamespace> {
         let child = sys::clone_process(Namespaces::User, None, || {
             // The child process only keeps the namespace alive until it is killed.
+            let _ = set_pdeathsig(Signal::SIGKILL);
             loop {
                 pause();
             }
         })?;
+
         let namespace = (|| {
-            fs::write(format!("/proc/{child}/uid_map"), uid_map)?;
-            fs::write(format!("/proc/{child}/gid_map"), gid_map)?;
+            fs::write(format!("/proc/{child}/uid_map"), map.users.to_string())?;
+            fs::write(format!("/proc/{child}/gid_map"), map.groups.to_string())?;
             File::open(format!("/proc/{child}/ns/user"))
         })();
+
         let _ = kill(Pid::from_raw(child), Signal::SIGKILL);
         let _ = waitpid(Pid::from_raw(child), None);
-        Ok(IdMapping(namespace?.into()))
+        Ok(UserNamespace(namespace?.into()))
+    }
+
+    /// Runs `work` in a child process that is root in the namespace. Only the number of its error is returned.
+    pub(crate) fn run_as_root(&self, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let child = sys::clone_process(Namespaces::None, None, || {
+            let result = self.enter_as_root(&[]).map_err(io::Error::from).and_then(|()| work());
+            result.map_or_else(|error| error.raw_os_error().unwrap_or(libc::EIO), |()| 0)
+        })?;
+        match waitpid(Pid::from_raw(child), None)? {
+            WaitStatus::Exited(_, 0) => Ok(()),
+            WaitStatus::Exited(_, number) => Err(io::Error::from_raw_os_error(number)),
+            _ => Err(io::Error::other(
+                "the process was killed, possibly for exceeding the task's memory limit",
+            )),
+        }
+    }
+
+    /// Makes this process root in the namespace, with all capabilities there and none on the host.
+    pub(crate) fn enter_as_root(&self, host_groups: &[Gid]) -> Result<(), Errno> {
+        setgroups(host_groups)?;
+        setns(&self.0, CloneFlags::CLONE_NEWUSER)?;
+        switch_to(Owner::ROOT)
     }
 }
 
-/// Returns a `uid_map` that swaps two IDs and maps all others to themselves. Each line has the first on-disk
-/// ID, the first visible ID and a count.
-fn swap_map(one: u32, other: u32) -> String {
-    let low = one.min(other);
-    let high = one.max(other);
-    let same = |from: u32, to: u32| (from, from, to.saturating_sub(from));
-    let middle = same(low.saturating_add(1), high);
-    let lines = if low == high {
-        vec![same(0, u32::MAX)]
-    } else {
-        vec![same(0, low), (low, high, 1), middle, (high, low, 1), same(high + 1, u32::MAX)]
-    };
-    lines
-        .into_iter()
-        .filter(|(_, _, count)| *count > 0)
-        .map(|(disk, seen, count)| format!("{disk} {seen} {count}\n"))
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn swaps_two_ids_and_keeps_the_rest() {
-        assert_eq!(swap_map(7, 5), "0 0 5\n5 7 1\n6 6 1\n7 5 1\n8 8 4294967287\n");
-        assert_eq!(swap_map(1, 0), "0 1 1\n1 0 1\n2 2 4294967293\n");
-        assert_eq!(swap_map(3, 3), "0 0 4294967295\n");
-    }
+/// Sets all user and group IDs of this process.
+pub(crate) fn switch_to(owner: Owner) -> Result<(), Errno> {
+    let user = Uid::from_raw(owner.user);
+    let group = Gid::from_raw(owner.group);
+    setresgid(group, group, group)?;
+    setresuid(user, user, user)
 }

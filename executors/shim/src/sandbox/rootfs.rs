@@ -5,6 +5,7 @@
 
 mod per_task;
 mod plan;
+mod sysfs;
 mod system;
 
 use std::ffi::{CStr, CString};
@@ -15,7 +16,7 @@ use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2, renameat};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, mknod};
-use nix::unistd::{chdir, fchdir, mkdir, pivot_root, symlinkat};
+use nix::unistd::{chdir, fchdir, geteuid, mkdir, pivot_root, symlinkat};
 
 use crate::launch::WORK_DIR;
 use crate::launch::secrets::SecretDir;
@@ -23,6 +24,7 @@ use crate::progress::socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX};
 use crate::project::PROJECT_IN_SANDBOX;
 use crate::record::{LaunchSpec, SandboxSpec};
 use crate::sandbox::idmap::DetachedMount;
+use crate::sandbox::passwd::PasswdCopy;
 use crate::sys::{self, MountAttributes};
 use crate::venv::{BYTECODE_IN_SANDBOX, VENV_IN_SANDBOX};
 
@@ -56,8 +58,6 @@ const MINIMAL_SYSTEM_PATHS: [&str; 15] = [
     "/etc/passwd",
     "/etc/group",
 ];
-/// Mount point of the task's cgroup. Runtimes such as the JVM read their limits from it.
-const CGROUP_DIR: &str = "/sys/fs/cgroup";
 
 /// Whether a root file system is for a single task or for a warm sandbox, which consecutive tasks reuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,8 +73,7 @@ pub(crate) enum RootKind {
 pub(crate) struct Rootfs {
     /// The host directory in which the root file system is assembled.
     at: CString,
-    /// Mount options for the overlay file system that uses the task's image, if any, as its bottom layer.
-    image: Option<CString>,
+    pub(super) passwd: Option<PasswdCopy>,
     /// Operations that create the read-only part of the file system. Only the paths in
     /// `writable_mount_points` stay writable.
     read_only: Vec<MountOp>,
@@ -145,19 +144,15 @@ impl Rootfs {
     ) -> io::Result<Rootfs> {
         let mut plan = Plan::new(&sandbox.root, root_kind)?;
         plan.private_file_systems(&dir.join(TMP_DIR))?;
-        match &sandbox.image {
-            Some(image) => plan.overlay_image(image)?,
-            None if sandbox.minimal_root => {
-                plan.mask_root_only_proc_files()?;
-                MINIMAL_SYSTEM_PATHS.iter().try_for_each(|path| plan.bind_read_only(Path::new(path)))?;
-            }
-            None => HOST_SYSTEM_PATHS.iter().try_for_each(|path| plan.bind_read_only(Path::new(path)))?,
+        if sandbox.minimal_root {
+            plan.mask_root_only_proc_files()?;
+            MINIMAL_SYSTEM_PATHS.iter().try_for_each(|path| plan.bind_read_only(Path::new(path)))?;
+        } else {
+            HOST_SYSTEM_PATHS.iter().try_for_each(|path| plan.bind_read_only(Path::new(path)))?;
         }
         sandbox.read_only_paths.iter().try_for_each(|path| plan.bind_read_only(path))?;
         plan.bind_resolver_files(sandbox)?;
-        if let Some(user) = sandbox.user {
-            plan.add_passwd_entry(user, dir, sandbox.image.as_deref())?;
-        }
+        plan.add_passwd_entry(sandbox.user.unwrap_or_else(|| geteuid().as_raw()), dir, spec)?;
         for (source, target) in [
             (&sandbox.upload, PROJECT_IN_SANDBOX),
             (&sandbox.venv, VENV_IN_SANDBOX),
@@ -171,10 +166,8 @@ impl Rootfs {
         let socket = Path::new(SOCKET_IN_SANDBOX);
         plan.file(socket)?;
         plan.bind(&dir.join(PROGRESS_SOCKET), socket, Phase::ReadOnly)?;
-        if let Some(cgroup) = visible_cgroup(spec) {
-            plan.dir(Path::new(CGROUP_DIR))?;
-            plan.bind_per_task(cgroup, Path::new(CGROUP_DIR), Phase::ReadOnly)?;
-        }
+        plan.processor_info()?;
+        plan.own_cgroups(&spec.cgroups)?;
         for path in ["/run", "/var"] {
             plan.dir(Path::new(path))?;
         }
@@ -209,13 +202,20 @@ impl Rootfs {
             plan.phase(Phase::Writable).push(seal);
         }
         for volume in &sandbox.volumes {
-            let result = plan.volume(volume, sandbox.user);
-            result.map_err(|error| {
-                let what = format!("cannot mount a volume at {}: {error}", volume.target.display());
-                io::Error::new(io::ErrorKind::InvalidInput, what)
-            })?;
+            plan.volume(volume, sandbox.user).map_err(|error| volume.mount_error(&error))?;
         }
         plan.devices(&sandbox.devices)?;
+        Ok(plan.root)
+    }
+
+    /// Plans a root file system with only the `/dev`, `/proc` and `/sys` of a container.
+    pub(crate) fn plan_system(sandbox: &SandboxSpec, spec: &LaunchSpec) -> io::Result<Rootfs> {
+        let mut plan = Plan::new(&sandbox.root, RootKind::OneTask)?;
+        plan.writable_device_dir()?;
+        plan.devices(&sandbox.devices)?;
+        plan.proc(c"")?;
+        plan.sysfs()?;
+        plan.own_cgroups(&spec.cgroups)?;
         Ok(plan.root)
     }
 
@@ -240,20 +240,15 @@ impl Rootfs {
     ///
     /// Runs between clone and exec: allocates nothing.
     pub(crate) fn enter(&self) -> Result<(), Errno> {
-        let none: Option<&CStr> = None;
-        // Keep these mounts from propagating to the host.
-        mount(none, c"/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
+        self.assemble()?;
+        pivot_into(&self.at)
+    }
+
+    /// Like [`Rootfs::enter`], but keeps this process's root directory.
+    pub(crate) fn assemble(&self) -> Result<(), Errno> {
+        make_mounts_private()?;
         let tmpfs = Some(c"tmpfs");
         mount(tmpfs, self.at.as_c_str(), tmpfs, MsFlags::MS_NOSUID, Some(c"mode=755,size=1m"))?;
-        if let Some(options) = &self.image {
-            // Put all mount points in a layer above the image, so that a symlink in the image cannot redirect
-            // a mount.
-            let is_mount_point =
-                |op: &&MountOp| matches!(op, MountOp::Dir(_) | MountOp::File(_) | MountOp::Symlink { .. });
-            apply_all(self.read_only.iter().filter(is_mount_point))?;
-            let kind = Some(c"overlay");
-            mount(kind, self.at.as_c_str(), kind, MsFlags::MS_RDONLY, Some(options.as_c_str()))?;
-        }
         apply_all(&self.read_only)?;
         let read_only = MountAttributes::READ_ONLY | MountAttributes::NO_SETUID | MountAttributes::NO_DEVICES;
         sys::change_mount(&self.at, read_only, MountAttributes::NONE, true)?;
@@ -263,18 +258,23 @@ impl Rootfs {
         apply_all(&self.writable)?;
         let writable = MountAttributes::NO_SETUID | MountAttributes::NO_DEVICES;
         sys::change_mount(&self.at, writable, MountAttributes::NONE, true)?;
-        apply_all(&self.devices)?;
-        chdir(self.at.as_c_str())?;
-        // This stacks the old root on top of the new one, so that the old root can then be unmounted.
-        pivot_root(c".", c".")?;
-        umount2(c".", MntFlags::MNT_DETACH)?;
-        chdir(c"/")
+        apply_all(&self.devices)
     }
 }
 
-/// Returns the cgroup to mount in the sandbox. v1 cgroups are not mounted.
-pub(super) fn visible_cgroup(spec: &LaunchSpec) -> Option<&Path> {
-    spec.cgroups.unified.as_deref().filter(|_| spec.cgroups.v1.is_empty())
+/// Keeps the mounts of this process's namespace from propagating to the host.
+pub(super) fn make_mounts_private() -> Result<(), Errno> {
+    let none: Option<&CStr> = None;
+    mount(none, c"/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)
+}
+
+/// Makes a mount the root of this process's namespace, and removes all mounts outside it.
+pub(super) fn pivot_into(root: &CStr) -> Result<(), Errno> {
+    chdir(root)?;
+    // This stacks the old root on top of the new one, so that the old root can then be unmounted.
+    pivot_root(c".", c".")?;
+    umount2(c".", MntFlags::MNT_DETACH)?;
+    chdir(c"/")
 }
 
 fn apply_all<'a>(ops: impl IntoIterator<Item = &'a MountOp>) -> Result<(), Errno> {

@@ -108,6 +108,17 @@ const DENIED: &[i64] = &[
     libc::SYS__sysctl,
 ];
 
+/// The system calls in [`DENIED`] that Docker allows, and that ordinary images use. With a container's
+/// capabilities, they affect only its own processes.
+const ALLOWED_IN_CONTAINERS: &[i64] = &[
+    libc::SYS_chroot,
+    libc::SYS_ptrace,
+    libc::SYS_process_vm_readv,
+    libc::SYS_process_vm_writev,
+    libc::SYS_adjtimex,
+    libc::SYS_clock_adjtime,
+];
+
 /// The offset of `nr` in `struct seccomp_data`.
 const NUMBER_OFFSET: u32 = 0;
 
@@ -131,7 +142,14 @@ enum Range {
 /// is cloned.
 pub(crate) fn program() -> BpfProgramRef<'static> {
     static PROGRAM: LazyLock<BpfProgram> =
-        LazyLock::new(|| compile().expect("the rules are constant and valid"));
+        LazyLock::new(|| compile(&[]).expect("the rules are constant and valid"));
+    &PROGRAM
+}
+
+/// Returns the compiled filter for containers.
+pub(crate) fn container_program() -> BpfProgramRef<'static> {
+    static PROGRAM: LazyLock<BpfProgram> =
+        LazyLock::new(|| compile(ALLOWED_IN_CONTAINERS).expect("the rules are constant and valid"));
     &PROGRAM
 }
 
@@ -151,8 +169,9 @@ pub(crate) fn install(program: BpfProgramRef<'_>) -> Result<(), Errno> {
 ///
 /// A single filter is not enough, because `seccompiler` has one action for all rules and does not check for
 /// x32.
-fn compile() -> Result<BpfProgram, BackendError> {
+fn compile(allowed: &[i64]) -> Result<BpfProgram, BackendError> {
     let mut rules = rules()?;
+    rules.retain(|call, _| !allowed.contains(call));
     let mut ranges = BTreeMap::from([(0, Range::Rules)]);
     ranges.extend(rules.keys().step_by(RULES_PER_RANGE).map(|first| (*first, Range::Rules)));
     // Make `clone3` fail with `ENOSYS`, because a filter cannot read its flags. The C library then falls back

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::Pid;
 use rustix::fs::{CWD, Dir, IFlags, RenameFlags, flistxattr_query, ioctl_getflags, renameat_with};
 
-use super::rootfs::{TASK_DIR, TMP_DIR, visible_cgroup};
+use super::rootfs::{TASK_DIR, TMP_DIR};
 use crate::launch::{OUTPUT_FILE, WORK_DIR, open_dir};
 use crate::record::LaunchSpec;
 
@@ -58,7 +58,7 @@ impl DirState {
 #[derive(Debug)]
 pub(crate) struct MountSources {
     task: [DirState; 3],
-    /// The inodes of the run's directory and of the visible cgroup.
+    /// The inodes of the run's directory and of the cgroup.
     run_and_cgroup: [Option<u64>; 2],
 }
 
@@ -143,5 +143,6 @@ fn read_task_dirs() -> Option<[DirState; 3]> {
 }
 
 fn identify_run_and_cgroup(spec: &LaunchSpec) -> [Option<u64>; 2] {
-    [spec.run_dir.as_deref(), visible_cgroup(spec)].map(|path| Some(fs::metadata(path?).ok()?.ino()))
+    [spec.run_dir.as_deref(), spec.cgroups.unified.as_deref()]
+        .map(|path| Some(fs::metadata(path?).ok()?.ino()))
 }

@@ -83,6 +83,7 @@ impl LaunchSpec {
             && !sandbox.disable_seccomp;
         let is_wrapped = |preload: &PreloadSpec| preload.command[0] != self.command[0];
         let obstacles = [
+            (sandbox.container.is_some(), "the task runs an image"),
             (!is_unprivileged, "the task has devices or `security` settings"),
             // Secrets, volumes and a hostname must not remain in the shim or the warm sandbox after the task exits.
             // `preload` accepts that the shim outlives a task's secrets.
@@ -113,8 +114,7 @@ impl SandboxKey {
             .chain(&sandbox.venv)
             .chain(&sandbox.bytecode)
             .chain(&network)
-            .chain(&sandbox.hosts)
-            .chain(&sandbox.image);
+            .chain(&sandbox.hosts);
         Some(SandboxKey {
             sandbox: SandboxSpec { network: network.clone(), ..sandbox.clone() },
             preload: spec.preload.clone(),
@@ -190,6 +190,11 @@ impl WarmSandbox {
             Some(shared) => TaskMounts::inherit(&shared.dir, dir, spec),
             None => TaskMounts::plan(dir, spec),
         }
+    }
+
+    /// Makes `/etc/passwd` agree with the `HOME` of the next task.
+    pub(crate) fn set_home(&self, spec: &LaunchSpec) -> io::Result<()> {
+        self.root.passwd.as_ref().map_or(Ok(()), |passwd| passwd.set_home(spec))
     }
 
     /// Returns true if the last task has left nothing in an IPC namespace that the next one can reuse.

@@ -15,6 +15,7 @@ use nix::sys::signalfd::SignalFd;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{dup2_stdout, setsid};
 
+use crate::cache::Lease;
 use crate::launch::secrets::SecretDir;
 use crate::launch::{self, Task, WORK_DIR, files, run_dir};
 use crate::preload::Preloader;
@@ -30,8 +31,8 @@ use crate::sandbox::shared::{MountSources, SharedMounts};
 use crate::sandbox::warm::WarmSandbox;
 use crate::supervisor::control::Server;
 use crate::supervisor::{self, Supervisor, TaskResult, fork_server};
-use crate::venv::{BUILDER_DIR, Build, Lease};
-use crate::{clock, sys};
+use crate::venv::{BUILDER_DIR, Build};
+use crate::{WRITABLE_LAYER_DIR, clock, sys};
 
 /// The shim's own log file in the attempt directory.
 const SHIM_LOG_FILE: &str = "shim.log";
@@ -130,6 +131,9 @@ impl Shim<'_> {
         if !inherits_dirs {
             self.select_sandbox(&spec, &dir);
         }
+        if let Some(warm) = &self.warm {
+            warm.set_home(&spec)?;
+        }
         let mut resources = Resources::new(&spec, self.warm.as_ref())?;
         match build.and_then(|build| self.start(&spec, &dir, build, &mut resources.control)) {
             Ok((task, preparation)) => {
@@ -141,6 +145,10 @@ impl Shim<'_> {
                 publish_exit_record(resources.exit, &record, &spec)?;
                 notify_agent(&format!("failed {error}"));
             }
+        }
+        if spec.container().is_some() {
+            // Whatever remains is removed with the attempt's directory.
+            let _ = fs::remove_dir_all(WRITABLE_LAYER_DIR);
         }
         self.warm.iter_mut().for_each(WarmSandbox::reset_ipc);
         Ok(())
@@ -373,7 +381,13 @@ fn prepare_files(spec: &LaunchSpec) -> Result<(), launch::Error> {
     let user = users.map(|(_, user)| (user, user));
     files::write_inline(Path::new(WORK_DIR), &spec.files, user, spec.secrets.as_ref())
         .and_then(|()| spec.project_in(Path::new(".")).map_or(Ok(()), |project| project.copy(user)))
-        .map_err(launch::Error::Files)
+        .map_err(launch::Error::Files)?;
+
+    if spec.container().is_some_and(|container| container.user.user == 0) {
+        files::open_to_all_users(Path::new("."), spec.run_dir.as_deref(), spec.secrets.as_ref())
+            .map_err(launch::Error::Files)?;
+    }
+    Ok(())
 }
 
 /// Substitutes secrets into the task's environment, in this process's memory only.

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_shim::record::FailureSource;
+use berth_shim::record::{FailureSource, PortForward};
 use berth_types::job_spec::Network;
 use berth_types::job_spec::upload::UPLOAD_DIR;
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
-use bollard::models::{ContainerCreateBody, ImageConfig, ImageInspect, Mount};
+use bollard::models::{ContainerCreateBody, ImageConfig, ImageInspect, Mount, MountBindOptions};
 use tokio::select;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -20,15 +20,17 @@ use tokio::time::{sleep, timeout};
 use super::record::ContainerRecord;
 use super::start_error::Error;
 use super::{Attempt, RETRY_DELAY, SinkClosed};
+use crate::container::users::{self, ImageUser};
+use crate::container::{Command, host_paths, ports, validate};
 use crate::docker::container::endpoint::{EndpointPlan, RunningContainer};
-use crate::docker::container::image_files::Probe;
+use crate::docker::container::image_files::{Probe, Summary};
 use crate::docker::container::permissions::{self, PASSWD, User, Writable};
-use crate::docker::container::program::Command;
-use crate::docker::container::{self, host_paths, init, mount_points, ports, volumes};
+use crate::docker::container::{self, init, mount_points, populate, volumes};
 use crate::docker::engine::phase::{Exit, Phase, parse_phase};
+use crate::docker::images::{self, Lookup};
 use crate::docker::monitor::PROBE_INTERVAL;
-use crate::docker::{Shared, engine, orphans};
-use crate::executor::{Event, Kind, Program, exit};
+use crate::docker::{engine, orphans};
+use crate::executor::{Event, Kind, exit};
 use crate::{networks, staging};
 
 /// Maximum time that a container start holds its concurrency permit, so that a hung start does not block
@@ -64,10 +66,7 @@ impl Attempt {
     }
 
     async fn try_start(&mut self, starting: &Semaphore) -> Result<Timestamp, Error> {
-        let Program::Container { image, command } = &self.launch.params.program else {
-            return Err(Error::NotDocker);
-        };
-        let Shared { config, engine, images, .. } = &*self.shared;
+        let config = &self.shared.config;
         if ContainerRecord::find(&self.launch.dir).is_some() {
             return Err(Error::StartedBefore);
         }
@@ -76,12 +75,15 @@ impl Attempt {
         {
             return Err(Error::Rights(rejection));
         }
-        container::validate(&self.launch, command).map_err(Error::Unfit)?;
+        validate(&self.launch)?;
         // Other attempts can start during the pull.
-        let image = self.unless_stopped(Box::pin(images.find(engine, config, &self.launch, image))).await??;
+        let lookup = Lookup { shared: &self.shared, launch: &self.launch };
+        let image = self.unless_stopped(Box::pin(lookup.find())).await??;
         let permit = self.unless_stopped(starting.acquire()).await?;
-        self.ports = ports::choose(&self.launch, &config.policy)?;
-        let mut begin = Box::pin(self.create_and_start(image));
+        let is_host_network = self.launch.params.runtime.network == Some(Network::Host);
+        let ports = ports::choose(&self.launch, &config.policy, is_host_network)?;
+        self.ports = ports::published(&ports);
+        let mut begin = Box::pin(self.create_and_start(image, &ports));
         let result = timeout(START_PERMIT_TIMEOUT, &mut begin).await;
         drop(permit);
         match result {
@@ -151,10 +153,7 @@ impl Attempt {
         checked.map_err(|cause| Error::NotStarted { cause, failure_source: FailureSource::Node })
     }
 
-    async fn create_and_start(&self, found: ImageInspect) -> Result<Timestamp, Error> {
-        let Program::Container { image, command } = &self.launch.params.program else {
-            return Err(Error::NotDocker);
-        };
+    async fn create_and_start(&self, found: ImageInspect, ports: &[PortForward]) -> Result<Timestamp, Error> {
         self.container_record(None).create(&self.launch.dir).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => Error::StartedBefore,
             _ => Error::ContainerRecord(error),
@@ -164,9 +163,13 @@ impl Attempt {
         // Refer to the image by ID from here on, because a tag can move at any time.
         let id = found
             .id
-            .ok_or_else(|| Error::Unfit(format!("the Docker engine returned no ID for image `{image}`")))?;
+            .ok_or_else(|| Error::Unfit("the Docker engine returned no ID for the image".to_owned()))?;
         let image_config = found.config.unwrap_or_default();
-        let command = Command::new(&self.launch, command, &image_config);
+        let defaults = images::defaults(image_config.clone());
+        let project = staging::project(&config.uploads, &self.launch);
+        let has_project = project.is_some();
+        let command = Command::new(&self.launch, &defaults, has_project)?;
+
         // Check for an existing container too, because the attempt's directory may have been wiped while the
         // engine kept the container.
         if !engine.list(&container::attempt_labels(config, &self.launch)).await?.is_empty() {
@@ -175,47 +178,49 @@ impl Attempt {
         let devices =
             config.devices.allocate(Kind::Container, self.launch.attempt, &self.launch.params.resources)?;
         let writable = Writable::of(&self.launch).map_err(Error::ContainerRecord)?;
-        let user = User::of(&self.launch);
+        let summary = self.unless_stopped(Box::pin(self.summarize_if_unrestricted(&id))).await??;
+        let user = self.user(&users::requested(&self.launch, &defaults), summary.as_deref())?;
+
         let store = config.secrets.clone();
         let launch = self.launch.clone();
-        let secrets = spawn_blocking(move || store.prepare(&launch))
+        let secrets = spawn_blocking(move || store.prepare(Kind::Container, &launch))
             .await
             .expect("the blocking task does not panic")?;
         let wanted = writable.clone();
         let files = self.launch.params.files.clone();
         let secret_dir = secrets.clone();
         let variables = self.launch.params.secret_env.clone();
-        let project = staging::project(&config.uploads, &self.launch);
-        let has_project = project.is_some();
         let preparing = spawn_blocking(move || {
             wanted.prepare(user, &files, project, secret_dir.as_ref())?;
-            wanted.prepare_secret_env(user, &variables, secret_dir.as_ref())
+            let secret_env = wanted.prepare_secret_env(user, &variables, secret_dir.as_ref())?;
+            wanted.open_to_other_users(user, secret_dir.as_ref()).map(|()| secret_env)
         });
         let secret_env = preparing.await.expect("the blocking task does not panic")?;
+
         // Keep the volume staging mounts until the container is running. Dropping this value unmounts them.
-        let volume_mounts = self.mount_volumes(user).await?;
-        let mut body = container::body(config, &self.launch, &id, &command, &image_config, user, &writable)
+        let volume_mounts = self.mount_volumes(user, writable.run.clone()).await?;
+        let mut body = container::body(config, &self.launch, &id, &command, &defaults, user, &writable)
             .map_err(Error::Unfit)?;
+        let variables = devices.variables.into_iter().chain(ports.iter().map(ports::variable));
         body.env
             .get_or_insert_default()
-            .extend(devices.variables.iter().map(|(key, value)| format!("{key}={value}")).chain(secret_env));
+            .extend(variables.map(|(key, value)| format!("{key}={value}")).chain(secret_env));
         let host = body.host_config.get_or_insert_default();
         host.devices.get_or_insert_default().extend(devices.paths.iter().map(|path| container::device(path)));
         let groups = devices.groups.into_iter().chain(writable.supplementary_group(user));
         host.group_add = Some(groups.map(|group| group.to_string()).collect());
         let network = self.network().await?;
         if !self.ports.is_empty() && network == "none" {
-            return Err(Error::Unfit("cannot publish `ports` for a container without a network".to_owned()));
+            return Err(ports::Error::NoNetwork.into());
         }
         host.network_mode = Some(network.to_owned());
         host.cgroup_parent = engine.cgroup_parent();
         let mounts = host.mounts.get_or_insert_default();
         mounts.extend(volume_mounts.mounts.iter().cloned());
-        if self.launch.params.security.user.is_none() {
+        if user.is_restricted && self.launch.params.security.user.is_none() {
             mounts.push(volumes::bind(&writable.passwd_file(), PASSWD.as_ref(), true));
         }
-        let read_only =
-            self.host_paths(mounts, image_config.working_dir.as_deref().unwrap_or_default()).await;
+        let read_only = self.host_paths(mounts, &defaults.work_dir).await;
         mounts.extend(read_only);
         if has_project {
             mounts.push(volumes::bind(&writable.work(), UPLOAD_DIR.as_ref(), false));
@@ -223,13 +228,23 @@ impl Attempt {
         if let Some(secrets) = secrets {
             mounts.push(volumes::bind(&secrets.files(), &secrets.files(), true));
         }
-        ports::publish(&self.launch, &self.ports, &mut body);
+
+        if network != "host" {
+            container::ports::publish(ports, &mut body);
+        }
         let endpoint = EndpointPlan::new(&self.launch, network, &mut body).map_err(Error::Unfit)?;
         if let Some(home) = self.home {
             body.labels.get_or_insert_default().extend(orphans::labels(home));
         }
         let fitting = Box::pin(self.fit_to_image(&mut body, &command, &image_config, &writable));
         self.unless_stopped(fitting).await??;
+        if let Some(summary) = summary {
+            let volumes = self.launch.params.volumes.iter().filter(|volume| !volume.read_only);
+            let mut targets: Vec<&str> = volumes.map(|volume| volume.path.as_str()).collect();
+            targets.extend(summary.has_files_in_tmp.then_some("/tmp"));
+            Box::pin(populate::fill_empty(engine, &self.container, &body, &targets, user.owner())).await?;
+        }
+
         engine.create(&self.container, body).await?;
         if self.stop_request.borrow().is_some() {
             return Err(Error::Stopped);
@@ -249,6 +264,33 @@ impl Attempt {
             () = self.abandon_start() => return Err(Error::Stopped),
         };
         self.attach(endpoint, running).await.map(|()| started)
+    }
+
+    /// Reads what the image `id` has to say about its container, if the policy grants the engine to the tenant.
+    async fn summarize_if_unrestricted(&self, id: &str) -> Result<Option<Arc<Summary>>, Error> {
+        let config = &self.shared.config;
+        if !config.policy.docker_engine.tenants.includes(&self.launch.params.labels.tenant) {
+            return Ok(None);
+        }
+        let body = container::bare_body(config, &self.launch, id);
+        let probe = Probe::new(&self.shared.image_files, &self.shared.engine, &self.container, &body);
+        Ok(Some(probe.into_summary().await?))
+    }
+
+    /// Returns the `requested` user of an unrestricted container, which has a `summary`, or else the restricted one.
+    fn user(&self, requested: &str, summary: Option<&Summary>) -> Result<User, Error> {
+        if let Some(summary) = summary {
+            let owner = ImageUser::look_up(requested, &summary.users)?.owner;
+            return Ok(User { id: owner.user, group: owner.group, is_restricted: false });
+        }
+
+        let user = User::restricted(&self.launch);
+        if user.id != 0 && !self.launch.params.security.capabilities.is_empty() {
+            let message = "the task's `capabilities` would have no effect, because the engine runs it as an unprivileged \
+                           user; add `user: 0` to `security`, or grant the tenant `docker_engine` in the node's policy";
+            return Err(Error::Rights(message.to_owned()));
+        }
+        Ok(user)
     }
 
     /// Connects the started container to services, or else removes it.
@@ -306,22 +348,35 @@ impl Attempt {
         let work_dir = PathBuf::from(work_dir);
         let paths = self.shared.config.policy.host_paths_for(&self.launch);
         let dir = self.launch.dir.clone();
-        spawn_blocking(move || host_paths::mounts(&paths, &dir, &work_dir, &occupied))
-            .await
-            .expect("the blocking task does not panic")
+        let selecting = spawn_blocking(move || host_paths::select(&paths, &dir, &work_dir, &occupied));
+        let selected = selecting.await.expect("the blocking task does not panic");
+
+        // Exclude submounts, because older engines would leave them writable.
+        let non_recursive = || Some(MountBindOptions { non_recursive: Some(true), ..Default::default() });
+        selected
+            .iter()
+            .map(|path| Mount { bind_options: non_recursive(), ..volumes::bind(path, path, true) })
+            .collect()
     }
 
-    async fn mount_volumes(&self, user: User) -> Result<volumes::StagingMounts, Error> {
+    async fn mount_volumes(
+        &self,
+        user: User,
+        run_dir: Option<PathBuf>,
+    ) -> Result<volumes::StagingMounts, Error> {
         let config = &self.shared.config;
-        if self.launch.params.volumes.is_empty() && config.policy.writable_paths.is_empty() {
-            return Ok(volumes::StagingMounts::default());
-        }
         let policy = config.policy.clone();
         let config = config.volumes.clone();
         let launch = self.launch.clone();
         let mounting = spawn_blocking(move || {
             policy.create_tenant_dirs(&launch);
-            volumes::StagingMounts::create(&config, &launch, user, &policy.writable_paths_for(&launch))
+            volumes::StagingMounts::create(
+                &config,
+                &launch,
+                user,
+                run_dir.as_deref(),
+                &policy.writable_paths_for(&launch),
+            )
         });
         Ok(mounting.await.expect("the blocking task does not panic")?)
     }
@@ -336,7 +391,7 @@ impl Attempt {
                 Some((message, FailureSource::Task))
             }
             Err(engine::Error::Refused { message, .. }) => {
-                Some((ports::explain(message, &self.ports), FailureSource::MissingProgram))
+                Some((container::ports::explain(message, &self.ports), FailureSource::MissingProgram))
             }
             Err(error) if engine.is_responsive().await => {
                 Some((error.to_string(), FailureSource::MissingProgram))

@@ -5,8 +5,9 @@ use std::io;
 use berth_shim::launch::run_dir;
 use berth_shim::record::FailureSource;
 
+use crate::container::{self, ports};
 use crate::devices;
-use crate::docker::container::{image_files, mount_points, permissions, ports, program, volumes};
+use crate::docker::container::{image_files, mount_points, permissions, program, volumes};
 use crate::docker::{engine, images};
 use crate::secrets::SecretError;
 
@@ -14,8 +15,8 @@ use crate::secrets::SecretError;
 pub(super) enum Error {
     #[error("the attempt was already started")]
     StartedBefore,
-    #[error("the docker executor cannot run this kind of program")]
-    NotDocker,
+    #[error("{0}")]
+    Container(#[from] container::Error),
     #[error("cannot write the container record: {0}")]
     ContainerRecord(io::Error),
     #[error("{0}")]
@@ -52,10 +53,19 @@ impl From<ports::Error> for Error {
     }
 }
 
+impl From<image_files::Error> for Error {
+    fn from(error: image_files::Error) -> Error {
+        match error {
+            image_files::Error::Engine(error) => Error::Engine(error),
+            error => Error::Unfit(error.to_string()),
+        }
+    }
+}
+
 impl From<mount_points::Error> for Error {
     fn from(error: mount_points::Error) -> Error {
         match error {
-            mount_points::Error::Image(image_files::Error::Engine(error)) => Error::Engine(error),
+            mount_points::Error::Image(error) => error.into(),
             // The conflict may be with a host path that other nodes do not have.
             mount_points::Error::Inside { .. } => Error::Rights(error.to_string()),
             error => Error::Unfit(error.to_string()),
@@ -66,7 +76,7 @@ impl From<mount_points::Error> for Error {
 impl From<program::Error> for Error {
     fn from(error: program::Error) -> Error {
         match error {
-            program::Error::Image(image_files::Error::Engine(error)) => Error::Engine(error),
+            program::Error::Image(error) => error.into(),
             error => Error::Unfit(error.to_string()),
         }
     }
@@ -81,31 +91,20 @@ impl Error {
 
     pub(super) fn failure_source(&self) -> FailureSource {
         match self {
-            Error::Image(error) => error.failure_source().unwrap_or_else(engine_failure_source),
+            Error::Image(error) => error.failure_source(),
             Error::HostNetwork | Error::Rights(_) => FailureSource::MissingProgram,
             Error::Volume(_) | Error::Network(_) => FailureSource::MissingProgram,
             Error::Secrets(missing) => missing.failure_source(),
             Error::Place(permissions::Error::RunDir(run_dir::Error::Gone(_))) => FailureSource::Task,
             Error::Place(permissions::Error::Make { source, .. }) => FailureSource::of_file_error(source),
             Error::ContainerRecord(_) | Error::Place(_) => FailureSource::Node,
-            Error::Engine(error) => engine_failure_source(error),
+            Error::Engine(error) => error.failure_source(),
             Error::NotStarted { failure_source, .. } => *failure_source,
             Error::Devices(devices::Error::Fractional(_)) => FailureSource::Task,
             Error::Devices(_) => FailureSource::Node,
-            Error::StartedBefore | Error::NotDocker | Error::Unfit(_) | Error::Stopped => FailureSource::Task,
+            Error::StartedBefore | Error::Container(_) | Error::Unfit(_) | Error::Stopped => {
+                FailureSource::Task
+            }
         }
-    }
-}
-
-fn engine_failure_source(error: &engine::Error) -> FailureSource {
-    match error {
-        _ if error.is_permanent() => FailureSource::Task,
-        // Either the engine or this container is at fault. Retry on another node to find out which.
-        engine::Error::Refused { .. } | engine::Error::Broken { .. } => FailureSource::MissingProgram,
-        // A timeout means that the host is overloaded.
-        engine::Error::Late { .. } => FailureSource::Node,
-        // Do not blame the whole node. It accepts no containers until the engine is back, but its
-        // other executors are unaffected.
-        engine::Error::Unreachable => FailureSource::AgentRestart,
     }
 }

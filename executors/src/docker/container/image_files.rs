@@ -3,8 +3,9 @@
 
 use std::collections::HashMap;
 use std::path::{Component, Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use berth_shim::image::{USER_DATABASE_BYTES_MAX, UserDatabases};
 use bollard::models::{ContainerCreateBody, HostConfig};
 
 use super::permissions::PASSWD;
@@ -12,9 +13,10 @@ use crate::docker::engine::{self, Engine};
 
 /// The files that the engine reads to look up users and groups.
 pub(super) const USER_DATABASES: [&str; 3] = [PASSWD, "/etc/group", "/etc/nsswitch.conf"];
-const USER_DATABASE_BYTES_MAX: u64 = 4 << 20;
 /// Maximum number of cached paths. The cache is cleared when it is full.
 const CACHE_CAPACITY: usize = 4_096;
+/// The same for summaries.
+const SUMMARIES_MAX: usize = 64;
 /// Maximum number of paths that the engine is asked about for one container.
 const LOOKUPS_MAX: usize = 512;
 /// Maximum number of symlinks and `..` components on the way to one path.
@@ -111,13 +113,28 @@ pub(crate) trait ImageFiles {
     }
 }
 
-/// Entries by image ID and path.
+/// What an unrestricted container's configuration depends on.
+#[derive(Debug)]
+pub(crate) struct Summary {
+    pub(crate) users: UserDatabases,
+    pub(crate) has_files_in_tmp: bool,
+}
+
 #[derive(Debug, Default)]
-pub(crate) struct Cache(Mutex<HashMap<(String, PathBuf), Entry>>);
+pub(crate) struct Cache {
+    /// By image ID and path.
+    entries: Mutex<HashMap<(String, PathBuf), Entry>>,
+    /// By image ID.
+    summaries: Mutex<HashMap<String, Arc<Summary>>>,
+}
 
 impl Cache {
+    fn summaries(&self) -> MutexGuard<'_, HashMap<String, Arc<Summary>>> {
+        self.summaries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn entries(&self) -> MutexGuard<'_, HashMap<(String, PathBuf), Entry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -143,6 +160,39 @@ impl<'a> Probe<'a> {
         body: &'a ContainerCreateBody,
     ) -> Probe<'a> {
         Probe { cache, engine, container, body, lookups: 0 }
+    }
+
+    /// Summarizes the image, and removes the temporary container.
+    pub(crate) async fn into_summary(mut self) -> Result<Arc<Summary>, Error> {
+        let id = self.body.image.clone().unwrap_or_default();
+        if let Some(summary) = self.cache.summaries().get(&id) {
+            return Ok(Arc::clone(summary));
+        }
+
+        let has_files_in_tmp = self.look_up("/tmp").await? == Entry::Dir
+            && self.engine.has_entries(self.container, "/tmp").await?;
+        let users = UserDatabases {
+            passwd: self.read_text(PASSWD).await?,
+            group: self.read_text("/etc/group").await?,
+        };
+        let summary = Arc::new(Summary { users, has_files_in_tmp });
+        let cache = self.cache;
+        self.close().await?;
+
+        let mut summaries = cache.summaries();
+        if summaries.len() >= SUMMARIES_MAX {
+            summaries.clear();
+        }
+        summaries.insert(id, Arc::clone(&summary));
+        Ok(summary)
+    }
+
+    /// Reads a user database, which is empty if it does not exist.
+    async fn read_text(&mut self, file: &str) -> Result<String, Error> {
+        let Resolved { path, entry: Entry::File { .. }, .. } = self.resolve(file.as_ref()).await? else {
+            return Ok(String::new());
+        };
+        Ok(self.engine.read_text(self.container, &path.to_string_lossy(), USER_DATABASE_BYTES_MAX).await?)
     }
 
     /// Removes the temporary container.

@@ -6,17 +6,20 @@
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use berth_shim::record::StopSpec;
-use berth_shim::{SOCKET_IN_SANDBOX, TASK_DIR};
+use berth_shim::TASK_DIR;
 
 use super::permissions::{Writable, progress_dir};
+use crate::container::Command;
+use crate::container::init::{self, PATH_IN_CONTAINER, PROGRAM};
+use crate::executor::Launch;
 
-const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/container-init"));
 const FILE_NAME: &str = "init";
 /// The signal that asks the init to stop the task. The init then sends the task's own stop signal.
 pub(crate) const STOP_REQUEST: &str = "SIGTERM";
+/// Makes the init keep new files from being world-readable.
+pub(super) const SHARES_FILES: &str = "BERTH_SHARES_FILES=1";
 const GATE: &str = "start";
 const STOPPED_MARKER: &str = ".stopped";
 const EXITED_MARKER: &str = ".exited";
@@ -61,25 +64,26 @@ pub(crate) fn revoke(dir: &Path) -> bool {
     File::create(progress_dir(dir).join(FILE_NAME)).is_ok() && Ending::of(dir) == Ending::Unknown
 }
 
-/// Returns the entrypoint that starts the container's command in `work_dir`, under the init.
-pub(super) fn entrypoint(stop: StopSpec, dirs: &Writable, work_dir: &Path) -> Vec<String> {
-    let scope = if stop.main_only { "main" } else { "all" };
+/// Returns the entrypoint that starts the container's command under the init.
+pub(super) fn entrypoint(launch: &Launch, command: &Command, dirs: &Writable) -> Vec<String> {
     let [stopped, exited] = [STOPPED_MARKER, EXITED_MARKER].map(|marker| dirs.private_dir().join(marker));
-    let options = ["supervise".to_owned(), (stop.signal as i32).to_string(), scope.to_owned()];
-    let paths = [&*stopped, &exited, work_dir].map(|path| path.display().to_string());
-    [path_in_container().display().to_string()].into_iter().chain(options).chain(paths).collect()
+    init::entrypoint(launch, command, [&stopped, &exited])
+}
+
+pub(crate) fn is_marker(path: &Path) -> bool {
+    [STOPPED_MARKER, EXITED_MARKER].iter().any(|marker| path.ends_with(Path::new(TASK_DIR).join(marker)))
 }
 
 /// Wraps `command` so that it runs in the working directory of the container with this `entrypoint`.
 pub(crate) fn in_work_dir(entrypoint: &[String], command: Vec<String>) -> Vec<String> {
     let Some(work_dir) = entrypoint.last().filter(|_| !command.is_empty()) else { return command };
-    let prefix = [path_in_container().display().to_string(), "enter".to_owned(), work_dir.clone()];
+    let prefix = [PATH_IN_CONTAINER.to_owned(), "enter".to_owned(), work_dir.clone()];
     prefix.into_iter().chain(command).collect()
 }
 
 /// Returns the environment variable that makes the init wait for [`open_gate`].
 pub(super) fn gate_variable() -> String {
-    format!("BERTH_START_GATE={}", path_in_container().with_file_name(GATE).display())
+    format!("BERTH_START_GATE={}", Path::new(PATH_IN_CONTAINER).with_file_name(GATE).display())
 }
 
 /// Lets the init of the attempt in `dir` start its task.
@@ -87,13 +91,10 @@ pub(super) fn open_gate(dir: &Path) -> io::Result<()> {
     File::create(progress_dir(dir).join(GATE)).map(drop)
 }
 
-fn path_in_container() -> PathBuf {
-    Path::new(SOCKET_IN_SANDBOX).with_file_name(FILE_NAME)
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Read;
+    use std::path::PathBuf;
     use std::process::{Command, Output, Stdio};
 
     use super::*;
@@ -119,6 +120,7 @@ mod tests {
                 .arg(dir)
                 .args(command)
                 .env("PATH", "/absent::/bin")
+                .env("BERTH_SHARES_FILES", "1")
                 .output()
                 .unwrap()
         };

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use berth_shim::launch::run_dir;
 use berth_shim::launch::secrets::SecretDir;
 use berth_shim::project::Project;
-use berth_shim::{TASK_DIR, TMP_DIR, WORK_DIR};
+use berth_shim::{Owner, TASK_DIR, TMP_DIR, WORK_DIR};
 use berth_types::assignment::{LaunchFile, Part};
 use berth_types::job_spec::upload::UPLOAD_DIR;
 use nix::unistd::{Gid, Uid, chown};
@@ -80,7 +80,7 @@ impl Writable {
     pub(crate) fn supplementary_group(&self, user: User) -> Option<u32> {
         let current = (Uid::effective().as_raw(), Gid::effective().as_raw());
         let (owner, group) = self.owner.map_or(current, |owner| (owner, owner));
-        (owner != user.id).then_some(group)
+        (owner != user.id && (user.is_restricted || self.run.is_some())).then_some(group)
     }
 
     /// The directory mounted at `/tmp`.
@@ -121,6 +121,17 @@ impl Writable {
         Ok(())
     }
 
+    /// Opens the task's files to all users of a container that can switch users, or whose user this agent cannot make
+    /// their owner.
+    pub(crate) fn open_to_other_users(&self, user: User, secrets: Option<&SecretDir>) -> Result<(), Error> {
+        let owns_files = self.owner.is_some() || user.id == Uid::effective().as_raw();
+        if owns_files && user.id != 0 {
+            return Ok(());
+        }
+        berth_shim::launch::files::open_to_all_users(&self.dir, self.run.as_deref(), secrets)
+            .map_err(|source| Error::Make { path: self.private_dir(), source })
+    }
+
     /// Writes the variables that contain secrets to the tmpfs, and returns the entries that stand for them in the
     /// container's configuration, which the engine stores on disk. The init replaces them.
     pub(crate) fn prepare_secret_env(
@@ -149,28 +160,34 @@ fn grant_access(path: &Path, user: User) -> io::Result<()> {
 
 pub(crate) const PASSWD: &str = "/etc/passwd";
 
-/// The user that a container runs as. The image's `USER` is ignored: tenants control it, and it could name
-/// root or another run's user.
+/// The user that a container starts as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct User {
     pub(crate) id: u32,
     pub(crate) group: u32,
+    /// If true, the image's `USER` is ignored: tenants control it, and it could name root or another run's user.
+    pub(crate) is_restricted: bool,
 }
 
 impl User {
     /// Returns the user from the task's security settings, or else the run's user. Under an unprivileged
     /// agent, runs use the agent's user.
-    pub(crate) fn of(launch: &Launch) -> User {
-        match launch.params.security.user.or(launch.user()) {
-            Some(id) => User { id, group: id },
-            None => User { id: Uid::effective().as_raw(), group: Gid::effective().as_raw() },
-        }
+    pub(crate) fn restricted(launch: &Launch) -> User {
+        let (id, group) = match launch.params.security.user.or(launch.user()) {
+            Some(id) => (id, id),
+            None => (Uid::effective().as_raw(), Gid::effective().as_raw()),
+        };
+        User { id, group, is_restricted: true }
+    }
+
+    pub(crate) fn owner(self) -> Owner {
+        Owner { user: self.id, group: self.group }
     }
 
     /// Writes a passwd file. Images have no entry for the run's user, and software such as PostgreSQL and
     /// Spark fails without a user name and a home directory.
     pub(crate) fn write_passwd(self, path: &Path, home: &Path) -> io::Result<()> {
-        let User { id, group } = self;
+        let User { id, group, .. } = self;
         let home = home.display();
         let defaults = "root:x:0:0::/root:/bin/sh\nnobody:x:65534:65534::/nonexistent:/bin/false";
         fs::write(path, format!("berth:x:{id}:{group}::{home}:/bin/sh\n{defaults}\n"))?;

@@ -1,15 +1,12 @@
-//! Determines a container's command and working directory, and checks them against the image.
+//! Checks a container's command and working directory against the image.
 //!
 //! The init would fail with exit code 126 or 127. Checking first turns such an error into a start failure.
 //! Paths inside mounts are left to the init, because the engine would look them up as root.
 
-use std::path::{Path, PathBuf};
-
-use berth_shim::DEFAULT_PATH;
-use bollard::models::ImageConfig;
+use std::path::PathBuf;
 
 use super::image_files::{self, Entry, ImageFiles};
-use crate::executor::Launch;
+use crate::container::Command;
 
 /// Maximum number of directories in `PATH` to search. The init searches the rest.
 const SEARCHED_DIRS_MAX: usize = 32;
@@ -18,8 +15,6 @@ const SEARCHED_DIRS_MAX: usize = 32;
 pub(crate) enum Error {
     #[error("{0}")]
     Image(#[from] image_files::Error),
-    #[error("no command is set in the task or in its image")]
-    NoCommand,
     #[error("command `{0}` not found in the image")]
     NotFound(String),
     #[error("`{0}` in the image is not an executable file")]
@@ -28,44 +23,14 @@ pub(crate) enum Error {
     NoDir(PathBuf),
 }
 
-/// What a container runs, and where.
-#[derive(Debug)]
-pub(crate) struct Command {
-    pub(crate) words: Vec<String>,
-    /// The working directory that the spec or the image sets, as an absolute path.
-    pub(crate) work_dir: Option<PathBuf>,
-    search_path: String,
-}
-
 impl Command {
-    /// Combines the task's `command` and options with the image's defaults.
-    pub(crate) fn new(launch: &Launch, command: &[String], image: &ImageConfig) -> Command {
-        let options = &launch.params.container;
-        let words = if let Some(entrypoint) = &options.entrypoint {
-            [entrypoint.as_slice(), command].concat()
-        } else {
-            let arguments =
-                if command.is_empty() { image.cmd.as_deref().unwrap_or_default() } else { command };
-            [image.entrypoint.as_deref().unwrap_or_default(), arguments].concat()
-        };
-        let image_dir = image.working_dir.as_deref().filter(|dir| !matches!(*dir, "" | "/"));
-        let task_path =
-            launch.params.env.iter().find(|(key, _)| key == "PATH").map(|(_, value)| value.as_str());
-        let image_path = || image.env.iter().flatten().find_map(|variable| variable.strip_prefix("PATH="));
-        Command {
-            words,
-            work_dir: options.work_dir.as_deref().or(image_dir).map(|dir| Path::new("/").join(dir)),
-            search_path: task_path.or_else(image_path).unwrap_or(DEFAULT_PATH).to_owned(),
-        }
-    }
-
     /// Returns the working directory if it exists neither in the image nor because of one of the `mounts`.
     pub(crate) async fn missing_work_dir(
         &self,
         image: &mut impl ImageFiles,
         mounts: &[PathBuf],
     ) -> Result<Option<PathBuf>, Error> {
-        let Some(dir) = &self.work_dir else { return Ok(None) };
+        let dir = &self.work_dir;
         let found = image.resolve(dir).await?;
         match found.entry {
             _ if mounts.iter().any(|mount| found.enters(mount) || mount.starts_with(&found.path)) => Ok(None),
@@ -81,15 +46,14 @@ impl Command {
         image: &mut impl ImageFiles,
         mounts: &[PathBuf],
     ) -> Result<(), Error> {
-        let program = self.words.first().ok_or(Error::NoCommand)?;
+        let program = &self.words[0];
         let search_path = if program.contains('/') { "." } else { &self.search_path };
         let mut error = Error::NotFound(program.clone());
         let dirs: Vec<&str> =
             search_path.split(':').filter(|dir| !dir.is_empty()).take(SEARCHED_DIRS_MAX + 1).collect();
         for (position, dir) in dirs.into_iter().enumerate() {
-            let path = self.work_dir.clone().unwrap_or_default().join(dir).join(program);
-            // A relative path is in the task's own directory.
-            if position == SEARCHED_DIRS_MAX || path.is_relative() {
+            let path = self.work_dir.join(dir).join(program);
+            if position == SEARCHED_DIRS_MAX {
                 return Ok(());
             }
             let found = image.resolve(&path).await?;
@@ -111,8 +75,9 @@ mod tests {
     fn command(program: &str, work_dir: &str) -> Command {
         Command {
             words: vec![program.into()],
-            work_dir: Some(work_dir.into()),
+            work_dir: work_dir.into(),
             search_path: "/sbin:/bin".into(),
+            ..Command::default()
         }
     }
 

@@ -10,6 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use berth_shim::{EngineMount, EngineMountKind};
 use bollard::models::{Mount, MountType};
 use nix::mount::{MntFlags, umount2};
 
@@ -43,40 +44,61 @@ pub(crate) struct StagingMounts {
 }
 
 impl StagingMounts {
-    /// Mounts the attempt's volumes and the writable host directories in `shares` for `user`. Directories
+    /// Mounts the attempt's volumes, its run's directory and the writable host directories in `shares` for `user`. Directories
     /// that do not exist are skipped. Can block on disk I/O.
     pub(crate) fn create(
         config: &VolumeConfig,
         launch: &Launch,
         user: User,
+        run_dir: Option<&Path>,
         shares: &[PathBuf],
     ) -> Result<StagingMounts, Error> {
         let mut staged = StagingMounts::default();
-        for (number, path) in shares.iter().enumerate().filter(|(_, path)| path.is_dir()) {
-            let mapped = launch.files_user().and_then(|owner| {
-                let target = staged.create_mount_point(config, launch, &format!("share-{number}")).ok()?;
-                // If the file system does not support ID mapping, mount the directory unmapped.
-                mount_mapped(&config.shim_program, path, &target, user, Some(owner)).ok().map(|()| target)
-            });
-            staged.mounts.push(bind(mapped.as_deref().unwrap_or(path), path, false));
+        for path in shares.iter().filter(|path| path.is_dir()) {
+            staged.add_dir(config, launch, path, user, launch.files_user());
             staged.mounts.extend(config.dir.parent().and_then(|data| mask_data_dir(data, path, &launch.dir)));
         }
+        if let Some(dir) = run_dir {
+            let owner = if user.is_restricted { None } else { launch.user() };
+            staged.add_dir(config, launch, dir, user, owner);
+        }
         for volume in &launch.params.volumes {
-            let from = volumes::open(&config.dir, volume, launch)?;
+            let from =
+                volumes::open(&config.dir, volume, launch, (!user.is_restricted).then_some(user.owner()))?;
             let mount_error = |cause: String| Error::Mount { volume: volume.dir.clone(), cause };
             let source = if launch.user().is_some() {
                 let target = staged
                     .create_mount_point(config, launch, &volume.dir)
                     .map_err(|error| mount_error(error.to_string()))?;
-                mount_mapped(&config.shim_program, &from, &target, user, None).map_err(mount_error)?;
+                mount_mapped(&config.shim_program, &from, &target, user, EngineMountKind::Volume)
+                    .map_err(mount_error)?;
                 target
             } else {
-                // No ID mapping is needed, because the container runs as the same user as this process.
+                // Only root can map owners.
                 from
             };
             staged.mounts.push(bind(&source, Path::new(&volume.path), volume.read_only));
         }
         Ok(staged)
+    }
+
+    /// Mounts a directory at its own path, so that the files of `user` are stored as those of `owner`.
+    fn add_dir(
+        &mut self,
+        config: &VolumeConfig,
+        launch: &Launch,
+        dir: &Path,
+        user: User,
+        owner: Option<u32>,
+    ) {
+        let mapped = owner.and_then(|owner| {
+            let target =
+                self.create_mount_point(config, launch, &format!("dir-{}", self.mounts.len())).ok()?;
+            // If the file system does not support ID mapping, mount the directory unmapped.
+            mount_mapped(&config.shim_program, dir, &target, user, EngineMountKind::OwnedBy(owner)).ok()?;
+            Some(target)
+        });
+        self.mounts.push(bind(mapped.as_deref().unwrap_or(dir), dir, false));
     }
 
     /// Creates a staging mount point.
@@ -128,13 +150,12 @@ fn mount_mapped(
     from: &Path,
     place: &Path,
     user: User,
-    owner: Option<u32>,
+    kind: EngineMountKind,
 ) -> Result<(), String> {
+    let request = EngineMount { source: from.to_owned(), target: place.to_owned(), user: user.owner(), kind };
     let output = Command::new(program)
         .args([berth_shim::SHIM, berth_shim::VOLUME])
-        .args([from, place])
-        .args([user.id.to_string(), user.group.to_string()])
-        .args(owner.map(|owner| owner.to_string()))
+        .arg(serde_json::to_string(&request).map_err(|error| error.to_string())?)
         .env_clear()
         .stdin(Stdio::null())
         .output()

@@ -41,7 +41,7 @@ pub(crate) fn parse_phase(response: ContainerInspectResponse) -> Phase {
     Phase::Exited(Exit {
         started,
         finished: timestamp(state.finished_at.as_deref()).unwrap_or(started).max(started),
-        outcome: outcome(code),
+        outcome: Outcome::of_container(code),
         oom: state.oom_killed.unwrap_or(false),
     })
 }
@@ -58,14 +58,6 @@ fn init(id: Option<&str>, pid: Option<i64>) -> Option<Process> {
 
 fn is_running(state: &ContainerState) -> bool {
     [state.running, state.paused, state.restarting].contains(&Some(true))
-}
-
-/// Converts a container's exit code to an outcome. The engine reports death by signal n as exit code 128 + n.
-fn outcome(code: i32) -> Outcome {
-    match code {
-        129..=159 => Outcome::Signaled(code - 128),
-        code => Outcome::Exited(code),
-    }
 }
 
 /// Parses an engine timestamp. Year 1 means "never" and yields `None`.

@@ -1,6 +1,7 @@
 //! The engine's responses about pulls and files. A registry or an image controls their contents.
 
 use std::collections::HashMap;
+use std::io::Read;
 use std::path::PathBuf;
 
 /// Maximum number of layers that count toward the progress of a pull.
@@ -50,6 +51,18 @@ impl FileStat {
     pub(crate) fn is_executable(&self) -> bool {
         self.mode & 0o111 != 0
     }
+}
+
+pub(super) fn has_several_entries(archive: &[u8]) -> bool {
+    tar::Archive::new(archive).entries().is_ok_and(|mut entries| entries.nth(1).is_some())
+}
+
+/// Returns the contents of the first entry of a tar archive.
+pub(super) fn first_text(archive: &[u8]) -> Option<String> {
+    let mut bytes = Vec::new();
+    let mut entries = tar::Archive::new(archive);
+    entries.entries().ok()?.next()?.ok()?.take(archive.len() as u64).read_to_end(&mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Returns the target of the first entry of a tar archive, if that entry is a symlink.

@@ -1,5 +1,6 @@
 //! Image garbage collection. It removes only unused images that this agent pulled.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
@@ -25,12 +26,17 @@ pub struct ImageConfig {
 }
 
 /// The contents of an image's tracking file.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct PulledImage {
     pub(super) id: String,
+    pub(super) digest: String,
     pub(super) bytes: u64,
     /// Every tenant could have made this pull.
     pub(super) is_public: bool,
+    /// The tenants that have made it.
+    pub(super) tenants: BTreeSet<String>,
+    /// False if the name was on the node before the agent first pulled it.
+    pub(super) is_removable: bool,
 }
 
 /// A candidate for removal.
@@ -85,7 +91,8 @@ impl ImageConfig {
             let (path, name) = entry.ok().map(|entry| (entry.path(), entry.file_name()))?;
             let name = name.to_str()?.replace('+', "/");
             let last_used = fs::metadata(&path).ok()?.modified().ok()?;
-            Some(Image { bytes: self.pulled(&name)?.bytes, name, last_used })
+            let pulled = self.pulled(&name)?;
+            pulled.is_removable.then_some(Image { bytes: pulled.bytes, name, last_used })
         };
         let entries = self.dir.as_ref().and_then(|dir| fs::read_dir(dir).ok());
         entries.into_iter().flatten().filter_map(read).collect()

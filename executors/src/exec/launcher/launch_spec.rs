@@ -1,15 +1,15 @@
 //! Validates a launch against the node's policy and capabilities, and builds the launch spec for its shim.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use berth_shim::cgroup::CgroupSet;
 use berth_shim::record::{LaunchSpec, SandboxSpec, VolumeSpec};
-use berth_shim::sandbox::image::Image;
 use berth_shim::{DEFAULT_PATH, OUTPUT_FILE, PROGRESS_SOCKET, SOCKET_IN_SANDBOX, TMP_DIR, WORK_DIR};
 use berth_types::assignment::TRANSFER_DIR;
 use berth_types::job_spec::{CAPABILITIES, Network};
 
-use super::{Error, Launcher};
+use super::{ContainerPlan, Error, Launcher};
 use crate::exec::{python, read_grants};
 use crate::executor::{self, Launch};
 use crate::networks::Networks;
@@ -26,7 +26,11 @@ fn with_connectors(program: &Path) -> Vec<PathBuf> {
 }
 
 impl Launcher {
-    pub(super) fn build_spec(&self, launch: &Launch, image: Option<Image>) -> Result<LaunchSpec, Error> {
+    pub(super) fn build_spec(
+        &self,
+        launch: &Launch,
+        container: Option<&ContainerPlan<'_>>,
+    ) -> Result<LaunchSpec, Error> {
         let transfer = &self.host.config.transfer_program;
         let command = match (&launch.params.program, transfer) {
             (executor::Program::Exec { command }, _) => command.clone(),
@@ -39,7 +43,7 @@ impl Launcher {
             (executor::Program::Transfer, None) => {
                 return Err(Error::Refused("berth-transfer is no longer installed on the node".to_owned()));
             }
-            _ => return Err(Error::NotExec),
+            _ => container.ok_or(Error::NotExec)?.command.words.clone(),
         };
         if command.first().is_none_or(String::is_empty) {
             return Err(Error::NoCommand);
@@ -72,7 +76,7 @@ impl Launcher {
         }
         let (network, no_network) = self.network(launch)?;
         let volumes = launch.params.volumes.iter().map(|volume| {
-            let source = volumes::open(&config.volumes, volume, launch)
+            let source = volumes::open(&config.volumes, volume, launch, container.map(ContainerPlan::owner))
                 .map_err(|error| Error::Refused(error.to_string()))?;
             Ok(VolumeSpec { source, target: PathBuf::from(&volume.path), read_only: volume.read_only })
         });
@@ -95,7 +99,8 @@ impl Launcher {
             network,
             volumes,
             root: config.root_dir.clone(),
-            image: image.as_ref().map(|image| image.root.clone()),
+            container: None,
+            shares_files: config.policy.shares_files(launch),
             read_only_paths: config
                 .policy
                 .host_paths_for(launch)
@@ -130,7 +135,7 @@ impl Launcher {
             let run_dir = launch.params.run_dir.as_ref().map(Path::new);
             read_grants::apply(sandbox, &paths, with_connectors(binary), run_dir).map_err(Error::Refused)?;
         }
-        let environment = environment(launch, dir, sandbox.is_some(), image);
+        let environment = environment(launch, dir, sandbox.is_some(), container);
         let secret_env = launch.params.secret_env.iter();
         let mut spec = LaunchSpec {
             attempt: launch.attempt.0,
@@ -202,32 +207,40 @@ impl Launcher {
 /// Builds the environment from the job's variables, then the image's, then the defaults, in order of
 /// precedence. Nothing is inherited from the agent, because a task must not depend on how its agent was
 /// started.
-fn environment(launch: &Launch, dir: &str, has_sandbox: bool, image: Option<Image>) -> Vec<(String, String)> {
+fn environment(
+    launch: &Launch,
+    dir: &str,
+    has_sandbox: bool,
+    container: Option<&ContainerPlan<'_>>,
+) -> Vec<(String, String)> {
     let (socket, tmp) = if has_sandbox {
         (SOCKET_IN_SANDBOX.to_owned(), "/tmp".to_owned())
     } else {
         (format!("{dir}/{PROGRESS_SOCKET}"), format!("{dir}/{TMP_DIR}"))
     };
-    let defaults = [
+    let own = [
         ("BERTH_OUTPUT", format!("{dir}/{OUTPUT_FILE}")),
-        ("PATH", DEFAULT_PATH.to_owned()),
-        ("HOME", format!("{dir}/{WORK_DIR}")),
-        ("TMPDIR", tmp),
         ("BERTH_SOCK", socket.clone()),
         ("NOTIFY_SOCKET", socket),
     ];
-    // Ignore the image's `HOME`, because a home directory inside the image would be read-only.
-    let image_env = image.into_iter().flat_map(|image| image.environment).filter(|(key, _)| key != "HOME");
-    let mut environment = launch.params.env.clone();
-    for (key, value) in image_env.chain(defaults.map(|(key, value)| (key.to_owned(), value))) {
-        let is_secret = launch.params.secret_env.iter().any(|(set, _)| *set == key);
-        if !is_secret && environment.iter().all(|(set, _)| *set != key) {
-            environment.push((key, value));
+    let defaults = match container {
+        Some(container) => container.variables(),
+        // Without a locale, Java and others write `?` for every character outside ASCII.
+        None => vec![("HOME", format!("{dir}/{WORK_DIR}")), ("TMPDIR", tmp), ("LANG", "C.UTF-8".to_owned())],
+    };
+
+    let params = &launch.params;
+    let mut environment = params.env.clone();
+    let mut names: HashSet<&str> = params.env.iter().map(|(name, _)| name.as_str()).collect();
+    names.extend(params.secret_env.iter().map(|(name, _)| name.as_str()));
+    for (name, value) in own.into_iter().chain(defaults).chain([("PATH", DEFAULT_PATH.to_owned())]) {
+        if names.insert(name) {
+            environment.push((name.to_owned(), value));
         }
     }
     environment
 }
 
-fn capability_number(name: &str) -> Option<u8> {
+pub(super) fn capability_number(name: &str) -> Option<u8> {
     u8::try_from(CAPABILITIES.iter().position(|known| *known == name)?).ok()
 }

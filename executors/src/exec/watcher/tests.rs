@@ -22,7 +22,6 @@ fn test_host() -> Host {
         isolation: IsolationChoice::Plain,
         root_dir: "/nowhere/root".into(),
         volumes: "/nowhere/volumes".into(),
-        unpacked: "/nowhere".into(),
         python: Default::default(),
         registry: None,
         firewall: crate::networks::Firewall::new("test", Vec::new(), Vec::new()),

@@ -1,7 +1,7 @@
 //! The `python` task, which runs a script, a module or inline code with its dependencies (`docs/adr/0112`).
 
 use super::upload::PINS_DIR;
-use super::{TEXT_BYTES_MAX, TaskFile};
+use super::{ExecutorKind, TEXT_BYTES_MAX, TaskFile};
 use crate::blob::Digest;
 use crate::encoding::canonical::canonical;
 use crate::name::is_secret_name;
@@ -162,7 +162,7 @@ fn is_line(text: &str) -> bool {
 }
 
 fn path_error(field: &str, path: &str) -> Option<String> {
-    (TaskFile::path_error(path).is_some() || path.contains("${")).then(|| {
+    (TaskFile::path_error(path, ExecutorKind::Exec).is_some() || path.contains("${")).then(|| {
         format!("`{field}` must be a path relative to the spec's directory, without `.`, `..` or variables")
     })
 }

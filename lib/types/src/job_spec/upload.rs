@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::TaskFile;
+use super::{ExecutorKind, TaskFile};
 use crate::blob::{BLOB_BYTES_MAX, Blob, Digest};
 
 /// The maximum total size of an upload's files, in bytes.
@@ -121,7 +121,7 @@ fn check_tree(files: &[UploadedFile]) -> Result<(), Error> {
     let mut paths = BTreeSet::new();
     let mut dirs = BTreeSet::new();
     for UploadedFile { path, .. } in files {
-        if let Some(problem) = TaskFile::path_error(path) {
+        if let Some(problem) = TaskFile::path_error(path, ExecutorKind::Exec) {
             return Err(invalid(path, problem));
         }
         if !paths.insert(path.as_str()) {
@@ -151,7 +151,7 @@ pub fn name(tenant: &str, manifest: Digest) -> String {
 /// Reverses [`name`]. A name that this function accepts is safe to use as a file name.
 pub fn parse_name(name: &str) -> Option<(&str, Digest)> {
     let (tenant, manifest) = name.rsplit_once('.')?;
-    let is_safe = !tenant.is_empty() && !name.contains('/') && TaskFile::path_error(name).is_none();
+    let is_safe = !tenant.is_empty() && !name.contains('/') && TaskFile::path_error(name, ExecutorKind::Exec).is_none();
     is_safe.then_some((tenant, manifest.parse().ok()?))
 }
 

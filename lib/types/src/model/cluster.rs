@@ -247,8 +247,8 @@ impl UserIds {
     /// The lowest UID at which the range may start. Lower IDs are reserved for system and regular login
     /// accounts.
     pub const FIRST_MIN: u32 = 10_000;
-    /// The upper bound for the end of the range. Higher IDs have special meanings.
-    const END_MAX: u32 = u32::MAX - 1;
+    /// The start of the IDs that nodes use for the users of containers, directly below the default range.
+    const CONTAINERS: u32 = 0x6000_0000;
 
     /// The start of the UID range for tenants, directly above the default range for runs. A tenant's UID owns
     /// the files that its tasks leave on a node.
@@ -261,11 +261,10 @@ impl UserIds {
 
     /// Returns whether the range is large enough and avoids reserved IDs.
     pub fn is_usable(self) -> bool {
-        let end = self.first.checked_add(self.count);
+        let limit = if self.first < Self::DEFAULT.first { Self::CONTAINERS } else { Self::TENANTS };
         self.first >= Self::FIRST_MIN
             && self.count >= Self::COUNT_MIN
-            && end.is_some_and(|end| end <= Self::END_MAX)
-            && (self.first > Self::TENANTS | 0x01FF_FFFF || end.is_some_and(|end| end <= Self::TENANTS))
+            && self.first.saturating_add(self.count) <= limit
     }
 }
 

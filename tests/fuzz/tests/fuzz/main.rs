@@ -4,7 +4,6 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod apply;
-mod images;
 mod logs;
 mod parsers;
 mod specs;

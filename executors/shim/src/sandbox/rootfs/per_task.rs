@@ -8,8 +8,9 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 
 use super::plan::c_string;
+use super::sysfs::cgroup_mounts;
 use super::system::{SHARED_MEMORY, TMP, shared_memory};
-use super::{CGROUP_DIR, MountOp, Rootfs, TASK_DIR, TMP_DIR, apply_all, visible_cgroup};
+use super::{MountOp, Rootfs, TASK_DIR, TMP_DIR, apply_all};
 use crate::launch::WORK_DIR;
 use crate::project::PROJECT_IN_SANDBOX;
 use crate::record::LaunchSpec;
@@ -40,9 +41,7 @@ impl TaskMounts {
         };
         mounts.attach(&dir.join(TMP_DIR), Path::new(TMP), MountAttributes::NONE)?;
         mounts.mount(Path::new(SHARED_MEMORY), shared_memory)?;
-        if let Some(cgroup) = visible_cgroup(spec) {
-            mounts.attach(cgroup, Path::new(CGROUP_DIR), MountAttributes::READ_ONLY)?;
-        }
+        mounts.attach_cgroups(spec)?;
         if spec.project.is_some() {
             mounts.attach(&dir.join(WORK_DIR), Path::new(PROJECT_IN_SANDBOX), MountAttributes::NONE)?;
         }
@@ -67,12 +66,20 @@ impl TaskMounts {
         })
     }
 
-    /// Returns the mounts of a process that belongs to no attempt: only temporary directories, in memory.
-    pub(crate) fn scratch() -> io::Result<TaskMounts> {
-        let mut mounts = TaskMounts::default();
+    /// Returns the mounts of a process that belongs to no attempt: temporary directories in memory, and the
+    /// cgroups of its first task, whose limits a module may read when it is imported.
+    pub(crate) fn scratch(spec: &LaunchSpec) -> io::Result<TaskMounts> {
+        let mut mounts = TaskMounts::cgroups(spec)?;
         for path in [TMP, SHARED_MEMORY] {
             mounts.mount(Path::new(path), shared_memory)?;
         }
+        Ok(mounts)
+    }
+
+    /// Returns only the mounts of a task's cgroups.
+    pub(crate) fn cgroups(spec: &LaunchSpec) -> io::Result<TaskMounts> {
+        let mut mounts = TaskMounts::default();
+        mounts.attach_cgroups(spec)?;
         Ok(mounts)
     }
 
@@ -98,6 +105,13 @@ impl TaskMounts {
     pub(crate) fn remove(&self) -> Result<(), Errno> {
         let flags = MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW;
         self.outermost.iter().rev().try_for_each(|at| umount2(at.as_c_str(), flags))
+    }
+
+    fn attach_cgroups(&mut self, spec: &LaunchSpec) -> io::Result<()> {
+        for (cgroup, at) in cgroup_mounts(&spec.cgroups) {
+            self.attach(cgroup, &at, MountAttributes::READ_ONLY)?;
+        }
+        Ok(())
     }
 
     fn attach(&mut self, from: &Path, at: &Path, attributes: MountAttributes) -> io::Result<()> {

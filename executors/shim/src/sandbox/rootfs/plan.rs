@@ -4,17 +4,15 @@ use std::collections::BTreeSet;
 use std::ffi::CString;
 use std::fs;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use super::{MountOp, RootKind, Rootfs};
-use crate::record::{SandboxSpec, VolumeSpec};
-use crate::sandbox::idmap::{DetachedMount, IdMapping};
-use crate::sandbox::image;
+use crate::record::{LaunchSpec, SandboxSpec, VolumeSpec};
+use crate::sandbox::idmap::{DetachedMount, UserNamespace};
+use crate::sandbox::ids::Owner;
+use crate::sandbox::passwd::{PASSWD, PasswdCopy};
 
-const PASSWD: &str = "/etc/passwd";
-const PASSWD_BYTES_MAX: u64 = 1 << 20;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const HOSTS: &str = "/etc/hosts";
 
@@ -38,7 +36,7 @@ impl Plan {
     pub(super) fn new(at: &Path, kind: RootKind) -> io::Result<Plan> {
         let root = Rootfs {
             at: c_string(at)?,
-            image: None,
+            passwd: None,
             read_only: Vec::new(),
             writable_mount_points: Vec::new(),
             writable: Vec::new(),
@@ -124,12 +122,6 @@ impl Plan {
         Ok(())
     }
 
-    pub(super) fn overlay_image(&mut self, image: &Path) -> io::Result<()> {
-        let escaped = |path: &Path| path.to_string_lossy().replace(':', "\\:").replace(',', "\\,");
-        self.root.image = Some(CString::new(format!("lowerdir={}:{}", escaped(&self.at), escaped(image)))?);
-        Ok(())
-    }
-
     /// Mounts the files that configure name resolution.
     pub(super) fn bind_resolver_files(&mut self, sandbox: &SandboxSpec) -> io::Result<()> {
         self.bind_host_file(Path::new(RESOLV_CONF), sandbox.resolv_conf.as_deref())?;
@@ -148,27 +140,13 @@ impl Plan {
         self.bind(replacement.unwrap_or(&file), at, Phase::ReadOnly)
     }
 
-    /// Adds the task's user to a private copy of `/etc/passwd`. Programs such as ssh fail without an entry.
-    pub(super) fn add_passwd_entry(&mut self, user: u32, dir: &Path, image: Option<&Path>) -> io::Result<()> {
-        let read = |file: fs::File| fs::read(format!("/proc/self/fd/{}", file.as_raw_fd())).ok();
-        let is_small =
-            |file: &fs::File| file.metadata().is_ok_and(|metadata| metadata.len() <= PASSWD_BYTES_MAX);
-        let passwd = match image {
-            Some(image) => image::find(image, Path::new(PASSWD)).filter(is_small).and_then(read),
-            None => fs::read(PASSWD).ok(),
-        };
-        let mut passwd = passwd.unwrap_or_default();
-        let number = user.to_string();
-        let is_known = |line: &[u8]| line.split(|byte| *byte == b':').nth(2) == Some(number.as_bytes());
-        if passwd.is_empty() || passwd.split(|byte| *byte == b'\n').any(is_known) {
+    /// Adds the task's user to a private copy of `/etc/passwd`.
+    pub(super) fn add_passwd_entry(&mut self, user: u32, dir: &Path, spec: &LaunchSpec) -> io::Result<()> {
+        if !Path::new(PASSWD).exists() {
             return Ok(());
         }
-        if !passwd.ends_with(b"\n") {
-            passwd.push(b'\n');
-        }
-        passwd.extend_from_slice(format!("berth:x:{user}:{user}::/tmp:/bin/sh\n").as_bytes());
         let copy = dir.join("users");
-        fs::write(&copy, passwd)?;
+        self.root.passwd = Some(PasswdCopy::create(&copy, user, spec)?);
         self.file(Path::new(PASSWD))?;
         self.bind(&copy, Path::new(PASSWD), Phase::ReadOnly)
     }
@@ -178,10 +156,11 @@ impl Plan {
     pub(super) fn bind_writable_paths(&mut self, sandbox: &SandboxSpec) -> io::Result<()> {
         let mapping =
             sandbox.writable_paths_owner.zip(sandbox.user).filter(|_| !sandbox.writable_paths.is_empty());
-        let mapping = mapping.and_then(|(owner, user)| IdMapping::swap(owner, user, user).ok());
+        let mapping =
+            mapping.and_then(|(owner, user)| UserNamespace::exchanging(owner, Owner::both(user)).ok());
         for path in sandbox.writable_paths.iter().filter(|path| path.is_dir()) {
             self.dir(path)?;
-            match mapping.as_ref().map(|mapping| DetachedMount::writable_path(path, mapping)) {
+            match mapping.as_ref().map(|mapping| DetachedMount::mapped(path, mapping)) {
                 Some(Ok(detached)) => {
                     let at = self.staged_path(path)?;
                     self.root.writable.push(MountOp::Attach { detached, at });
@@ -210,7 +189,7 @@ impl Plan {
             ));
         }
         self.dir(&at)?;
-        let detached = DetachedMount::volume(spec, user, user)?;
+        let detached = DetachedMount::volume(spec, Owner::both(user))?;
         self.root.writable.push(MountOp::Volume { detached, root: self.root.at.clone(), at: c_string(&at)? });
         self.root.visible.extend([at, spec.target.clone()]);
         Ok(())

@@ -1,6 +1,6 @@
 //! The private `/tmp`, `/proc` and `/dev` of a task.
 
-use std::ffi::CString;
+use std::ffi::{CStr, CString};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -28,7 +28,8 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
     ("/dev/stdout", "/proc/self/fd/1"),
 ];
 
-const DATA_ONLY_FLAGS: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
+pub(super) const DATA_ONLY_FLAGS: MsFlags =
+    MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
 pub(super) const TMP: &str = "/tmp";
 pub(super) const SHARED_MEMORY: &str = "/dev/shm";
 
@@ -53,17 +54,11 @@ impl Plan {
     /// Mounts a private `/tmp`, `/dev/shm` and `/proc`. `/tmp` is backed by the attempt's `tmp` directory,
     /// and the host-wide entries of `/proc` are masked.
     pub(super) fn private_file_systems(&mut self, tmp: &Path) -> io::Result<()> {
-        let writable_mount_point = |plan: &mut Plan, path: &Path| {
-            plan.dir(path)?;
-            let at = plan.staged_path(path)?;
-            plan.root.writable_mount_points.push(at.clone());
-            Ok::<_, io::Error>(at)
-        };
         let options = match self.kind {
             RootKind::OneTask => {
-                let at = writable_mount_point(self, Path::new(TMP))?;
+                let at = self.writable_mount_point(Path::new(TMP))?;
                 self.root.read_only.push(MountOp::Bind { from: c_string(tmp)?, at });
-                let at = writable_mount_point(self, Path::new(SHARED_MEMORY))?;
+                let at = self.writable_mount_point(Path::new(SHARED_MEMORY))?;
                 self.root.read_only.push(shared_memory(at));
                 c""
             }
@@ -75,8 +70,26 @@ impl Plan {
                 c"hidepid=ptraceable"
             }
         };
+        self.proc(options)
+    }
+
+    fn writable_mount_point(&mut self, path: &Path) -> io::Result<CString> {
+        self.dir(path)?;
+        let at = self.staged_path(path)?;
+        self.root.writable_mount_points.push(at.clone());
+        Ok(at)
+    }
+
+    /// Mounts a `/dev` to which a container can add entries such as `/dev/log`. The sticky bit protects the others.
+    pub(super) fn writable_device_dir(&mut self) -> io::Result<()> {
+        let at = self.writable_mount_point(Path::new("/dev"))?;
+        self.root.read_only.push(shared_memory(at));
+        self.dir(Path::new(SHARED_MEMORY))
+    }
+
+    pub(super) fn proc(&mut self, options: &'static CStr) -> io::Result<()> {
         let proc = Path::new("/proc");
-        let at = writable_mount_point(self, proc)?;
+        let at = self.writable_mount_point(proc)?;
         self.root.read_only.push(MountOp::Mount { kind: c"proc", at, flags: DATA_ONLY_FLAGS, options });
         self.mask_proc_files(&MASKED)?;
         for name in READ_ONLY {

@@ -14,8 +14,8 @@ pub(crate) fn set_user_ids(cx: &mut Change<'_>, ids: UserIds) -> Result<Reply, R
         let count = UserIds::COUNT_MIN;
         return Err(Rejection::Invalid(format!(
             "invalid UID range: it must start at {first} or above, contain at least {count} \
-                 IDs, end below 4294967295, and exclude 2113929216 to 2147483647, which are reserved \
-                 for tenants"
+                 IDs, end below 2113929216, and exclude 1610612736 to 1879048191; the others are reserved \
+                 for tenants and containers"
         )));
     }
     cx.state.tables.header.user_ids = Some(ids);

@@ -1,22 +1,18 @@
-//! Read-only bind mounts of the host paths that the node's policy allows.
+//! Selects the read-only host paths of the node's policy that a container gets.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use bollard::models::{Mount, MountBindOptions};
-
-use super::volumes::bind;
-
-/// Container directories that host paths must not be mounted over. Only the image and the engine provide
+/// Container directories that host paths must not be mounted over. Only the image and the runtime provide
 /// their contents.
 const SYSTEM_DIRS: [&str; 12] = [
     "/bin", "/berth", "/dev", "/etc", "/lib", "/lib64", "/proc", "/run", "/sbin", "/sys", "/usr", "/var/run",
 ];
 
-/// Builds read-only mounts for `paths`. Skips any path that would shadow a system directory, the image's
+/// Returns the `paths` to mount. Skips any path that would shadow a system directory, the image's
 /// `work_dir` or an `occupied` mount point, or that would expose the agent's data directory (which contains
 /// `dir`). Can block on an unresponsive mount.
-pub(crate) fn mounts(paths: &[PathBuf], dir: &Path, work_dir: &Path, occupied: &[PathBuf]) -> Vec<Mount> {
+pub(crate) fn select(paths: &[PathBuf], dir: &Path, work_dir: &Path, occupied: &[PathBuf]) -> Vec<PathBuf> {
     let Ok(dir) = dir.canonicalize() else { return Vec::new() };
     let shadows = |path: &PathBuf| {
         let is_system = |system: &&str| path.starts_with(system) || Path::new(system).starts_with(path);
@@ -24,10 +20,7 @@ pub(crate) fn mounts(paths: &[PathBuf], dir: &Path, work_dir: &Path, occupied: &
     };
     let is_safe =
         |path: &&PathBuf| !shadows(path) && path.canonicalize().is_ok_and(|real| !dir.starts_with(real));
-    // Exclude submounts, because older engines would leave them writable.
-    let non_recursive = || Some(MountBindOptions { non_recursive: Some(true), ..Default::default() });
-    let paths = BTreeSet::from_iter(paths).into_iter().filter(is_safe);
-    paths.map(|path| Mount { bind_options: non_recursive(), ..bind(path, path, true) }).collect()
+    BTreeSet::from_iter(paths).into_iter().filter(is_safe).cloned().collect()
 }
 
 #[cfg(test)]
@@ -56,10 +49,7 @@ mod tests {
             &"/usr/share".into(),
             &"/absent".into(),
         ];
-        let mounted = mounts(&all.map(PathBuf::clone), &link.join("attempt"), &app.join("bin"), &[volume]);
-        assert_eq!(
-            Vec::from_iter(mounted.into_iter().filter_map(|mount| mount.target)),
-            [scripts.display().to_string()]
-        );
+        let mounted = select(&all.map(PathBuf::clone), &link.join("attempt"), &app.join("bin"), &[volume]);
+        assert_eq!(mounted, [scripts]);
     }
 }

@@ -1,0 +1,263 @@
+//! The helper processes that fetch and unpack images for the sandbox (`docs/adr/0167`). See the OCI Image Format
+//! Specification.
+//!
+//! ```text
+//! agent --Describe--> helper --> Image
+//! agent --Download--> helper --the layer's bytes--> helper <--Unpack-- agent
+//!                     (network, no files)           (the image's files, no network)
+//! ```
+//!
+//! Registries and layers are tenant input, so a helper gives up its privileges before it reads either. It takes one
+//! [`Request`] from its environment, and writes [`Message`]s to stderr as lines of JSON.
+
+use std::io::{self, Read, Write};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use ring::digest::{Context, SHA256};
+use serde::{Deserialize, Serialize};
+
+use crate::launch::download::hex_digest;
+use crate::sandbox::ids::LargeIds;
+use crate::{launch, sandbox};
+pub use http::AddressRules;
+pub use registry::{Credentials, Repository};
+
+mod http;
+mod local;
+mod manifest;
+mod registry;
+mod unpack;
+
+/// Runs the shim as a helper for images. Passed instead of the usual attempt directory argument.
+pub const IMAGE_FLAG: &str = "--image";
+/// The environment variable that holds the request. Unlike an argument, it is hidden from other users.
+pub const REQUEST_VARIABLE: &str = "BERTH_IMAGE_REQUEST";
+/// The subdirectory of a cache entry that holds a complete layer.
+pub const LAYER_DIR: &str = "layer";
+/// The maximum size of an image's `/etc/passwd` and `/etc/group`.
+pub const USER_DATABASE_BYTES_MAX: u64 = 4 << 20;
+/// The user of the helpers that talk to registries. It owns no file.
+const DOWNLOAD_USER: u32 = 0x7000_0000 - 1;
+const MESSAGE_BYTES_MAX: usize = 600;
+const NICENESS: i32 = 5;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// Checks that this host can run images, using the new directory `dir`. The reply is `()`.
+    Probe { dir: PathBuf },
+    /// The reply is the [`Image`], or `None` if it still has the digest that the agent knows.
+    Describe { source: Source, known_digest: Option<String> },
+    /// Writes a layer to stdout. The reply is `()`, and only that confirms the layer's digest.
+    Download { source: Source, layer: Layer },
+    /// Unpacks the layer on stdin. The reply is its [`LayerInfo`].
+    Unpack(Unpack),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Unpack {
+    /// The directories of the layers below, starting with the lowest.
+    pub parents: Vec<PathBuf>,
+    /// Those of the layer below.
+    pub large_ids: LargeIds,
+    /// The new directory of the layer.
+    pub dir: PathBuf,
+    pub bytes_max: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Message<T> {
+    /// The number of bytes that have been read from stdin.
+    Progress(u64),
+    Reply(T),
+    Failed(Failure),
+}
+
+/// Where an image comes from.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Source {
+    Registry(Box<Repository>),
+    /// The operator's root file system, OCI image layout, or archive from `docker save`.
+    Local(PathBuf),
+}
+
+/// An image for this host's platform.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Image {
+    /// The digest of the index, or of the manifest if there is none, or the ID of a local image.
+    pub digest: String,
+    pub config: ImageConfig,
+    /// From the lowest to the highest.
+    pub layers: Vec<Layer>,
+}
+
+/// An image's defaults for its containers. Empty values are unset.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageConfig {
+    /// `USER` or `USER:GROUP`, each a name or a number.
+    pub user: String,
+    /// Entries of the form `NAME=VALUE`.
+    pub env: Vec<String>,
+    pub entrypoint: Vec<String>,
+    pub command: Vec<String>,
+    pub work_dir: String,
+    /// A name such as `SIGQUIT`, or a number.
+    pub stop_signal: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layer {
+    pub digest: String,
+    /// The size of the download.
+    pub bytes: u64,
+    /// The layer's name in an archive from `docker save`.
+    pub path: Option<String>,
+}
+
+/// What the agent needs to know about an unpacked layer, so that it never opens the layer's files.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LayerInfo {
+    /// The approximate size on disk.
+    pub bytes: u64,
+    /// Includes those of the layers below.
+    pub large_ids: LargeIds,
+    /// As they appear with the layers below.
+    pub users: UserDatabases,
+}
+
+/// The text of an image's `/etc/passwd` and `/etc/group`. A missing file is empty.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserDatabases {
+    pub passwd: String,
+    pub group: String,
+}
+
+/// Why a request failed. The message is shown to the user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{message}")]
+pub struct Failure {
+    pub kind: FailureKind,
+    pub message: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FailureKind {
+    /// The registry gave no answer, or asked to try again later.
+    Unreachable,
+    /// The registry has no such image for these credentials.
+    Denied,
+    /// The layer exceeds [`Unpack::bytes_max`].
+    TooLarge,
+    /// The helper that unpacks the layer stopped reading it.
+    Abandoned,
+    Other,
+}
+
+impl Failure {
+    pub fn new(kind: FailureKind, message: impl ToString) -> Failure {
+        let mut message = message.to_string().replace(char::is_control, " ");
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        Failure { kind, message }
+    }
+
+    pub fn other(message: impl ToString) -> Failure {
+        Failure::new(FailureKind::Other, message)
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        error.downcast().unwrap_or_else(Failure::other)
+    }
+}
+
+/// Returns the digest of some bytes, as `sha256:` followed by hexadecimal digits.
+pub fn digest_of(bytes: &[u8]) -> String {
+    let mut hasher = Context::new(&SHA256);
+    hasher.update(bytes);
+    format_digest(hasher)
+}
+
+fn format_digest(hasher: Context) -> String {
+    format!("sha256:{}", hex_digest(hasher))
+}
+
+/// Serves the request in [`REQUEST_VARIABLE`].
+pub(crate) fn serve() -> ExitCode {
+    let text = std::env::var(REQUEST_VARIABLE).unwrap_or_default();
+    let Ok(request) = serde_json::from_str(&text) else { return ExitCode::from(2) };
+
+    // The agent comes first if CPU time or memory is short.
+    launch::reset_inherited_limits(None);
+    let _ = rustix::process::nice(NICENESS);
+    nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+
+    let sent = match request {
+        Request::Probe { dir } => reply(unpack::probe(&dir).map_err(Failure::from)),
+        Request::Describe { source, known_digest } => reply(describe(source, known_digest.as_deref())),
+        Request::Download { source, layer } => reply(download(source, &layer)),
+        Request::Unpack(request) => reply(unpack::unpack(request).map_err(Failure::from)),
+    };
+    if sent.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn reply<T: Serialize>(result: Result<T, Failure>) -> io::Result<()> {
+    send(&result.map_or_else(Message::Failed, Message::Reply))
+}
+
+/// Fails if the agent has exited, which ends the helper too.
+fn send<T: Serialize>(message: &Message<T>) -> io::Result<()> {
+    let mut line = serde_json::to_vec(message)?;
+    line.push(b'\n');
+    io::stderr().write_all(&line)
+}
+
+fn describe(source: Source, known_digest: Option<&str>) -> Result<Option<Image>, Failure> {
+    match source {
+        Source::Registry(repository) => connect(*repository)?.describe(known_digest),
+        Source::Local(path) => local::describe(&path).map(Some),
+    }
+}
+
+fn download(source: Source, layer: &Layer) -> Result<(), Failure> {
+    match source {
+        Source::Registry(repository) => copy_verified(connect(*repository)?.open_blob(&layer.digest)?, layer),
+        Source::Local(path) => local::write_layer(&path, layer),
+    }
+}
+
+/// Loads the host's certificates, and then gives up all privileges.
+fn connect(repository: Repository) -> Result<registry::Client, Failure> {
+    let client = registry::Client::new(repository)?;
+    let user = nix::unistd::geteuid().is_root().then_some(DOWNLOAD_USER);
+    sandbox::confine_helper(user).map_err(io::Error::from)?;
+    Ok(client)
+}
+
+/// Copies a layer to stdout, and checks its digest.
+fn copy_verified(blob: impl Read, layer: &Layer) -> Result<(), Failure> {
+    let mut blob = blob.take(layer.bytes);
+    let mut output = raw_stdout()?;
+    let mut hasher = Context::new(&SHA256);
+    let mut buffer = vec![0; 64 << 10];
+    let interrupted =
+        |error| Failure::new(FailureKind::Unreachable, format!("the download was interrupted: {error}"));
+
+    while let count @ 1.. = blob.read(&mut buffer).map_err(interrupted)? {
+        hasher.update(&buffer[..count]);
+        output.write_all(&buffer[..count]).map_err(|error| Failure::new(FailureKind::Abandoned, error))?;
+    }
+
+    if format_digest(hasher) != layer.digest {
+        return Err(Failure::other(format!(
+            "the contents of layer {} do not match its digest",
+            layer.digest
+        )));
+    }
+    Ok(())
+}
+
+/// Returns stdout without its line buffer.
+fn raw_stdout() -> io::Result<std::fs::File> {
+    Ok(std::os::fd::AsFd::as_fd(&io::stdout()).try_clone_to_owned()?.into())
+}

@@ -1,0 +1,354 @@
+//! Applies a layer, as "Image Layer Filesystem Changeset" in the OCI Image Format Specification describes it.
+//!
+//! The helper's root directory is an overlay of the layers below, and it is root only in a user namespace. So no
+//! path or link can lead to the host or change a lower layer, and a whiteout is an ordinary deletion, which the
+//! kernel records in the new layer.
+
+use std::cell::Cell;
+use std::collections::HashSet;
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::io::{self, BufReader, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
+use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use nix::fcntl::AT_FDCWD;
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::stat::{Mode, UtimensatFlags, utimensat};
+use nix::sys::time::TimeSpec;
+use rustix::fs::{XattrFlags, lsetxattr};
+use rustix::io::Errno;
+use tar::{Entry, EntryType};
+
+use super::{Failure, FailureKind, LayerInfo, Message, USER_DATABASE_BYTES_MAX, Unpack, UserDatabases, send};
+use crate::launch::download;
+use crate::sandbox::idmap::UserNamespace;
+use crate::sandbox::ids::{IdMap, LAYER_OWNER, LargeIds, Owner, RANGE_LEN};
+use crate::sandbox::overlay::{FILES_DIR, Overlay};
+use crate::sandbox::seccomp;
+
+/// `.wh.NAME` deletes `NAME` from the lower layers.
+const WHITEOUT: &[u8] = b".wh.";
+/// Deletes everything that the lower layers have in its directory.
+const OPAQUE_WHITEOUT: &str = ".wh..wh..opq";
+const XATTR_PREFIX: &[u8] = b"SCHILY.xattr.";
+/// What each file and directory counts in addition to its contents.
+const BYTES_PER_ENTRY: u64 = 4_096;
+/// The limit on the headers of one entry, which the `tar` crate keeps in memory, and on trailing padding.
+const HEADER_BYTES_MAX: u64 = 2 << 20;
+/// The limit on the memory for the paths of a layer. It allows about a million ordinary files.
+const PATH_BYTES_MAX: usize = 160 << 20;
+/// The memory that a remembered path takes in addition to its text.
+const BYTES_PER_PATH: usize = 64;
+/// Keeps a layer within the depth up to which the agent measures disk usage.
+const DEPTH_MAX: usize = 200;
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Mounts an ID-mapped layer below a writable one, as a container would.
+pub(super) fn probe(dir: &Path) -> io::Result<()> {
+    let lower = dir.join("lower");
+    fs::create_dir_all(lower.join(FILES_DIR))?;
+    let users = UserNamespace::new(&IdMap::range(0, LAYER_OWNER, RANGE_LEN).into())?;
+    let overlay = Overlay::create(&[lower], Some(&users), &dir.join("upper"), Owner::both(LAYER_OWNER))?;
+
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    overlay.enter(dir)?;
+    users.enter_as_root(&[])?;
+    fs::create_dir("/written")
+}
+
+/// Unpacks the layer on stdin. The caller must sync it.
+pub(super) fn unpack(request: Unpack) -> io::Result<LayerInfo> {
+    confine(&request)?;
+
+    let mut input = Input { bytes: 0, reported_at: Instant::now() };
+    let mut layer = NewLayer {
+        large_ids: request.large_ids,
+        bytes: 0,
+        bytes_max: request.bytes_max,
+        paths: HashSet::new(),
+        path_bytes: 0,
+        dir_times: Vec::new(),
+    };
+    layer.apply_archive(download::decompress(BufReader::new(&mut input))?)?;
+
+    // The digest also covers what follows the archive's end marker.
+    io::copy(&mut input.take(HEADER_BYTES_MAX), &mut io::sink())?;
+
+    let users = UserDatabases {
+        passwd: read_user_database("/etc/passwd")?,
+        group: read_user_database("/etc/group")?,
+    };
+    Ok(LayerInfo { bytes: layer.bytes, large_ids: layer.large_ids, users })
+}
+
+fn confine(request: &Unpack) -> io::Result<()> {
+    let users = UserNamespace::new(&IdMap::range(0, LAYER_OWNER, RANGE_LEN).into())?;
+    let overlay = Overlay::create(&request.parents, None, &request.dir, Owner::both(LAYER_OWNER))?;
+
+    unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWIPC)?;
+    overlay.enter(&request.dir)?;
+    // Its descriptors lead into the lower layers.
+    drop(overlay);
+
+    users.enter_as_root(&[])?;
+    Ok(seccomp::install(seccomp::program())?)
+}
+
+/// Reads stdin, and reports the progress.
+struct Input {
+    bytes: u64,
+    reported_at: Instant,
+}
+
+impl Read for Input {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = io::stdin().read(buffer)?;
+        self.bytes += count as u64;
+        if self.reported_at.elapsed() >= PROGRESS_INTERVAL {
+            self.reported_at = Instant::now();
+            send(&Message::<()>::Progress(self.bytes))?;
+        }
+        Ok(count)
+    }
+}
+
+/// A reader that fails once it has used up an allowance, which its owner renews for each entry.
+struct Metered<'a, R> {
+    inner: R,
+    allowance: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for Metered<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.inner.read(buffer)?;
+        let left = self.allowance.get().checked_sub(count as u64);
+        self.allowance.set(left.ok_or_else(|| io::Error::other("a layer has an oversized header"))?);
+        Ok(count)
+    }
+}
+
+struct NewLayer {
+    large_ids: LargeIds,
+    bytes: u64,
+    bytes_max: u64,
+    /// The layer's own entries and their ancestors. Its whiteouts do not apply to them.
+    paths: HashSet<PathBuf>,
+    path_bytes: usize,
+    /// Adding a file changes the time of its directory, so these are set last.
+    dir_times: Vec<(PathBuf, TimeSpec)>,
+}
+
+impl NewLayer {
+    fn apply_archive(&mut self, reader: impl Read) -> io::Result<()> {
+        let allowance = Cell::new(HEADER_BYTES_MAX);
+        let mut archive = tar::Archive::new(Metered { inner: reader, allowance: &allowance });
+        for entry in archive.entries()? {
+            let mut entry = entry?;
+            self.charge(entry.size().saturating_add(HEADER_BYTES_MAX - allowance.get()))?;
+
+            allowance.set(entry.size());
+            let path = normalize(&entry.path()?);
+            self.apply(&path, &mut entry).map_err(|error| match error.downcast::<Failure>() {
+                Ok(failure) => io::Error::other(failure),
+                Err(error) => {
+                    io::Error::other(format!("cannot unpack {:.200}: {error}", path.to_string_lossy()))
+                }
+            })?;
+            allowance.set(HEADER_BYTES_MAX);
+        }
+
+        for (dir, time) in &self.dir_times {
+            // A later entry may have replaced the directory.
+            let _ = set_time(dir, time);
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, path: &Path, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
+        // Like Docker, keep the attributes of the root directory.
+        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
+        let kind = entry.header().entry_type();
+
+        // A container has its own `/dev`, and could open no device elsewhere.
+        if matches!(kind, EntryType::Char | EntryType::Block | EntryType::XGlobalHeader) {
+            return Ok(());
+        }
+
+        self.remember(parent)?;
+        fs::create_dir_all(parent)?;
+
+        // Symlinks give a directory further names, and would hide its depth.
+        let parent = &parent.canonicalize()?;
+        self.remember(parent)?;
+        let path = &parent.join(name);
+
+        if name == OPAQUE_WHITEOUT {
+            return self.remove_lower_entries(parent);
+        }
+        if let Some(hidden) = name.as_bytes().strip_prefix(WHITEOUT) {
+            if matches!(hidden, b"" | b"." | b"..") {
+                return Err(io::Error::other("the whiteout names no file"));
+            }
+            return self.remove_lower(&parent.join(OsStr::from_bytes(hidden)));
+        }
+
+        self.remember(path)?;
+        self.create(path, entry)?;
+        if kind != EntryType::Link {
+            self.set_attributes(path, entry)?;
+        }
+        Ok(())
+    }
+
+    fn create(&mut self, path: &Path, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
+        let kind = entry.header().entry_type();
+        // The oldest tar format marks a directory only by its name.
+        let is_dir = kind.is_dir() || (kind.is_file() && entry.path_bytes().ends_with(b"/"));
+        if is_dir && is_real_dir(path) {
+            return Ok(());
+        }
+        remove(path)?;
+
+        let link_target = entry.link_name()?.unwrap_or_default().into_owned();
+        match kind {
+            _ if is_dir => fs::create_dir(path),
+            EntryType::Symlink => symlink(link_target, path),
+            EntryType::Fifo => Ok(nix::unistd::mkfifo(path, Mode::empty())?),
+            EntryType::Link => {
+                // A link to a file of a lower layer copies that file.
+                let target = normalize(&link_target);
+                if !self.paths.contains(&target) {
+                    self.charge(target.symlink_metadata()?.len())?;
+                }
+                fs::hard_link(target, path)
+            }
+            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
+                if io::copy(entry, &mut File::create_new(path)?)? < entry.size() {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                Ok(())
+            }
+            _ => Err(io::Error::other(format!("entries of type {kind:?} are not supported"))),
+        }
+    }
+
+    /// The owner comes first, because changing it clears the set-user-ID bit and the file's capabilities.
+    fn set_attributes(&mut self, path: &Path, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
+        // Some tools leave numeric fields empty, which Docker reads as 0.
+        let header = entry.header().clone();
+        let user = self.large_ids.insert(header.uid().unwrap_or(0)).map_err(io::Error::other)?;
+        let group = self.large_ids.insert(header.gid().unwrap_or(0)).map_err(io::Error::other)?;
+        lchown(path, Some(user), Some(group))?;
+        if !header.entry_type().is_symlink() {
+            fs::set_permissions(path, Permissions::from_mode(header.mode()?))?;
+        }
+
+        for extension in entry.pax_extensions()?.into_iter().flatten() {
+            let extension = extension?;
+            if extension.key_bytes().starts_with(b"GNU.sparse.") {
+                return Err(io::Error::other("sparse files in the PAX format are not supported"));
+            }
+            let Some(name) = extension.key_bytes().strip_prefix(XATTR_PREFIX) else { continue };
+            match lsetxattr(path, OsStr::from_bytes(name), extension.value_bytes(), XattrFlags::empty()) {
+                // These attributes describe the machine that built the image, such as its SELinux labels.
+                Err(Errno::PERM | Errno::NOTSUP | Errno::ACCESS) if name != b"security.capability" => {}
+                result => result?,
+            }
+        }
+
+        let time = TimeSpec::new(header.mtime().unwrap_or(0).try_into().unwrap_or(0), 0);
+        if header.entry_type().is_dir() {
+            self.charge_memory(path)?;
+            self.dir_times.push((path.to_owned(), time));
+        }
+        set_time(path, &time)
+    }
+
+    /// Removes what the lower layers have at `path`.
+    fn remove_lower(&self, path: &Path) -> io::Result<()> {
+        if !self.paths.contains(path) {
+            return remove(path);
+        }
+        if is_real_dir(path) {
+            self.remove_lower_entries(path)?;
+        }
+        Ok(())
+    }
+
+    fn remove_lower_entries(&self, dir: &Path) -> io::Result<()> {
+        fs::read_dir(dir)?.try_for_each(|entry| self.remove_lower(&entry?.path()))
+    }
+
+    fn remember(&mut self, path: &Path) -> io::Result<()> {
+        if path.components().count() > DEPTH_MAX {
+            return Err(io::Error::other(format!("it is more than {DEPTH_MAX} directories deep")));
+        }
+        for ancestor in path.ancestors() {
+            if !self.paths.insert(ancestor.to_owned()) {
+                break;
+            }
+            self.charge(BYTES_PER_ENTRY)?;
+            self.charge_memory(ancestor)?;
+        }
+        Ok(())
+    }
+
+    fn charge(&mut self, bytes: u64) -> io::Result<()> {
+        self.bytes = self.bytes.saturating_add(bytes);
+        if self.bytes > self.bytes_max {
+            let message =
+                format!("a layer unpacks to more than the {} MiB that are left for it", self.bytes_max >> 20);
+            return Err(io::Error::other(Failure::new(FailureKind::TooLarge, message)));
+        }
+        Ok(())
+    }
+
+    fn charge_memory(&mut self, path: &Path) -> io::Result<()> {
+        self.path_bytes += path.as_os_str().len() + BYTES_PER_PATH;
+        if self.path_bytes > PATH_BYTES_MAX {
+            return Err(io::Error::other("its layer has too many files"));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the absolute form of a path in an archive.
+fn normalize(path: &Path) -> PathBuf {
+    let mut normal = PathBuf::from("/");
+    for component in path.components() {
+        match component {
+            Component::Normal(name) => normal.push(name),
+            Component::ParentDir => _ = normal.pop(),
+            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
+        }
+    }
+    normal
+}
+
+fn is_real_dir(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir())
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match path.symlink_metadata() {
+        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+fn set_time(path: &Path, time: &TimeSpec) -> io::Result<()> {
+    Ok(utimensat(AT_FDCWD, path, time, time, UtimensatFlags::NoFollowSymlink)?)
+}
+
+fn read_user_database(path: &str) -> io::Result<String> {
+    let Ok(metadata) = fs::metadata(path) else { return Ok(String::new()) };
+    if !metadata.is_file() || metadata.size() > USER_DATABASE_BYTES_MAX {
+        return Err(io::Error::other(format!("its {path} is not a regular file of at most 4 MiB")));
+    }
+    Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
+}

@@ -1,0 +1,59 @@
+//! The container section of the launch spec.
+
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::sandbox::ids::{LargeIds, Owner};
+
+/// The settings of a sandbox that runs an image.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ContainerSpec {
+    /// The cache entries of the image's layers, from the lowest to the highest.
+    pub layers: Vec<PathBuf>,
+    /// Includes those among `user` and `groups`.
+    pub large_ids: LargeIds,
+    /// The user that the container starts as.
+    pub user: Owner,
+    /// Supplementary groups, as the container sees them.
+    pub groups: Vec<u32>,
+    /// The first word of the task's own command. The launch spec's command starts with the init instead.
+    pub program: String,
+    pub work_dir: PathBuf,
+    /// The init's executable and the task's files.
+    pub files: Vec<FileMount>,
+    pub tmpfs: Vec<PathBuf>,
+    /// The size of `/dev/shm` in bytes. If `None`, only the task's memory limits it.
+    pub shared_memory: Option<u64>,
+    /// The address to which `ports` are forwarded, or `None` if the container has no network of its own.
+    pub address: Option<Ipv4Addr>,
+    pub ports: Vec<PortForward>,
+}
+
+/// A file or directory of the host that appears in a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileMount {
+    pub source: PathBuf,
+    pub target: PathBuf,
+    pub read_only: bool,
+}
+
+/// A port of the host that leads to a port of a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PortForward {
+    pub name: String,
+    pub host: u16,
+    pub container: u16,
+    pub udp: bool,
+}
+
+impl PortForward {
+    /// Explains to a user that something else has this port of the host.
+    pub fn conflict_message(port: u16) -> String {
+        format!(
+            "port {port} is already in use on the node; specify only the container port to be assigned a free host \
+             port, or set `distinct: node` on a task array"
+        )
+    }
+}

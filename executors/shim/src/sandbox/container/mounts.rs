@@ -1,0 +1,283 @@
+//! Adds the task's directories, files and volumes to the root file system of a container.
+//!
+//! The tenant controls the image and its symlinks. The sources are therefore opened in advance, and the targets are
+//! resolved only once the image is the root directory. Whatever is created there is created by root in the
+//! container, who has no privileges on the host.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{chown, symlink};
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
+use nix::mount::{MsFlags, mount};
+use nix::unistd::fchdir;
+
+use super::{Error, populate};
+use crate::launch::WORK_DIR;
+use crate::progress::socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX};
+use crate::project::PROJECT_IN_SANDBOX;
+use crate::record::{ContainerSpec, LaunchSpec, SandboxSpec};
+use crate::sandbox::idmap::{DetachedMount, UserNamespace};
+use crate::sandbox::ids::{self, ContainerIds, IdMap, Owner, RANGE_LEN, VOLUME_OWNER};
+use crate::sandbox::rootfs::{TASK_DIR, TMP_DIR};
+use crate::sys::MountAttributes;
+
+/// The directories that the kernel provides. Berth's helpers use them as the host's root, so nothing of the
+/// tenant's may cover them.
+const SYSTEM_DIRS: [&str; 3] = ["/dev", "/proc", "/sys"];
+const SHARED_MEMORY: &str = "/dev/shm";
+
+#[derive(Debug)]
+pub(super) struct Mounts {
+    /// Each mount comes before those inside it.
+    list: Vec<Mount>,
+    user: Owner,
+    work_dir: PathBuf,
+    hostname: Option<String>,
+}
+
+#[derive(Debug)]
+struct Mount {
+    target: PathBuf,
+    source: Source,
+}
+
+#[derive(Debug)]
+enum Source {
+    File(DetachedMount),
+    Dir(DetachedMount),
+    /// A directory that starts with the image's files at its target.
+    Volume(DetachedMount),
+    Tmpfs {
+        options: String,
+    },
+}
+
+/// Copies the mounts of the [`SYSTEM_DIRS`] from the root file system at `root`.
+pub(super) fn copy_system_dirs(root: &Path) -> io::Result<Vec<DetachedMount>> {
+    SYSTEM_DIRS.iter().map(|dir| DetachedMount::copy(&root.join(dir.trim_start_matches('/')))).collect()
+}
+
+impl Mounts {
+    /// Opens the sources for the attempt in `dir`.
+    pub(super) fn plan(
+        spec: &LaunchSpec,
+        sandbox: &SandboxSpec,
+        container: &ContainerSpec,
+        dir: &Path,
+        ids: &ContainerIds<'_>,
+    ) -> io::Result<Mounts> {
+        let mut mounts = Mounts {
+            list: Vec::new(),
+            user: container.user,
+            work_dir: container.work_dir.clone(),
+            hostname: sandbox.hostname.clone(),
+        };
+        mounts.add_task_dirs(spec, dir, ids)?;
+        mounts.add_host_paths(sandbox, ids)?;
+
+        let size = container.shared_memory.map(|bytes| format!(",size={bytes}")).unwrap_or_default();
+        mounts.add_tmpfs(Path::new(SHARED_MEMORY), ids, &size);
+        for path in &container.tmpfs {
+            mounts.add_tmpfs(path, ids, "");
+        }
+
+        let unprivileged = (container.user.user != 0).then_some(Owner::both(ids.task_user));
+        for volume in &sandbox.volumes {
+            let detached = DetachedMount::container_volume(volume, ids.for_files(VOLUME_OWNER), unprivileged)
+                .map_err(|error| volume.mount_error(&error))?;
+            mounts.add(
+                &volume.target,
+                if volume.read_only { Source::Dir(detached) } else { Source::Volume(detached) },
+            );
+        }
+
+        for file in &container.files {
+            let attributes = if file.read_only { MountAttributes::READ_ONLY } else { MountAttributes::NONE };
+            mounts.bind(&file.source, &file.target, attributes)?;
+        }
+
+        mounts.list.sort_by_key(|mount| mount.target.components().count());
+        Ok(mounts)
+    }
+
+    fn add_task_dirs(&mut self, spec: &LaunchSpec, dir: &Path, ids: &ContainerIds<'_>) -> io::Result<()> {
+        let tmp = DetachedMount::unmapped(&dir.join(TMP_DIR), MountAttributes::NONE)?;
+        self.add(Path::new("/tmp"), Source::Volume(tmp));
+        self.bind(&dir.join(TASK_DIR), &dir.join(TASK_DIR), MountAttributes::NONE)?;
+        self.bind(&dir.join(PROGRESS_SOCKET), Path::new(SOCKET_IN_SANDBOX), MountAttributes::READ_ONLY)?;
+
+        if spec.project.is_some() {
+            self.bind(&dir.join(WORK_DIR), Path::new(PROJECT_IN_SANDBOX), MountAttributes::NONE)?;
+        }
+        if let Some(secrets) = &spec.secrets {
+            self.bind(&secrets.files(), &secrets.files(), MountAttributes::READ_ONLY)?;
+        }
+        if let Some(run_dir) = &spec.run_dir {
+            let map = IdMap::identity().with(VOLUME_OWNER, ids.first_lent, RANGE_LEN);
+            self.bind_mapped(run_dir, &UserNamespace::new(&map.into())?)?;
+        }
+        Ok(())
+    }
+
+    fn add_host_paths(&mut self, sandbox: &SandboxSpec, ids: &ContainerIds<'_>) -> io::Result<()> {
+        for (target, replacement) in
+            [("/etc/resolv.conf", &sandbox.resolv_conf), ("/etc/hosts", &sandbox.hosts)]
+        {
+            let source = replacement.as_deref().unwrap_or(Path::new(target));
+            if source.exists() {
+                self.bind(source, Path::new(target), MountAttributes::READ_ONLY)?;
+            }
+        }
+        for path in &sandbox.read_only_paths {
+            self.bind(path, path, MountAttributes::READ_ONLY)?;
+        }
+        if sandbox.writable_paths.is_empty() {
+            return Ok(());
+        }
+
+        // The lent IDs pass to other tenants later, so they must never be stored.
+        let mut map = IdMap::identity().without(ids.first_lent, RANGE_LEN);
+        if let Some(tenant) = sandbox.writable_paths_owner {
+            map = map.with_exchange(tenant, ids.task_user);
+            if let Some(first) = ids::tenant_range(tenant) {
+                map = map.with(first, ids.first_lent, RANGE_LEN);
+            }
+        }
+        let mapping = UserNamespace::new(&map.into())?;
+
+        let data_dir = sandbox.root.parent().unwrap_or(&sandbox.root).canonicalize()?;
+        for path in sandbox.writable_paths.iter().filter(|path| path.is_dir()) {
+            self.bind_mapped(path, &mapping)?;
+            // The task could not traverse the agent's directory to reach its own.
+            if let Ok(relative) = data_dir.strip_prefix(path.canonicalize()?) {
+                self.add_tmpfs(&path.join(relative), ids, "");
+            }
+        }
+        Ok(())
+    }
+
+    /// Mounts a directory at its own path. A file system without ID mapping, such as NFS, is mounted as it is.
+    fn bind_mapped(&mut self, dir: &Path, mapping: &UserNamespace) -> io::Result<()> {
+        let Ok(detached) = DetachedMount::mapped(dir, mapping) else {
+            return self.bind(dir, dir, MountAttributes::NONE);
+        };
+        self.add(dir, Source::Dir(detached));
+        Ok(())
+    }
+
+    fn bind(&mut self, source: &Path, target: &Path, attributes: MountAttributes) -> io::Result<()> {
+        let detached = DetachedMount::unmapped(source, attributes)?;
+        self.add(target, if source.is_dir() { Source::Dir(detached) } else { Source::File(detached) });
+        Ok(())
+    }
+
+    fn add_tmpfs(&mut self, target: &Path, ids: &ContainerIds<'_>, more_options: &str) {
+        let options = format!("mode=1777,uid={0},gid={0}{more_options}", ids.task_user);
+        self.add(target, Source::Tmpfs { options });
+    }
+
+    fn add(&mut self, target: &Path, source: Source) {
+        self.list.push(Mount { target: target.to_owned(), source });
+    }
+
+    /// Attaches all mounts. The image must be this process's root directory.
+    pub(super) fn attach(&self, system: &[DetachedMount], users: &UserNamespace) -> Result<(), Error> {
+        users.run_as_root(|| self.prepare_image()).map_err(Error::Root)?;
+
+        for (dir, detached) in SYSTEM_DIRS.iter().zip(system) {
+            let attached =
+                open_target(Path::new(dir)).and_then(|target| Ok(detached.attach_on(target.as_fd())?));
+            attached.map_err(|source| Error::Mount { path: dir.into(), source })?;
+        }
+        for mount in &self.list {
+            mount.attach(users).map_err(|source| Error::Mount { path: mount.target.clone(), source })?;
+        }
+        Ok(())
+    }
+
+    /// Fills the empty volumes and creates the mount points, while nothing but the image is visible.
+    fn prepare_image(&self) -> io::Result<()> {
+        for mount in &self.list {
+            if let Source::Volume(volume) = &mount.source {
+                populate::fill_if_empty(volume, &mount.target, self.user)?;
+            }
+        }
+        for dir in SYSTEM_DIRS {
+            fs::create_dir_all(dir)?;
+        }
+
+        // The init reports a working directory that it cannot enter.
+        if !self.work_dir.exists() && fs::create_dir_all(&self.work_dir).is_ok() {
+            chown(&self.work_dir, Some(self.user.user), Some(self.user.group))?;
+        }
+
+        for mount in &self.list {
+            // An image's `/etc/resolv.conf` often links to a file that only systemd would create.
+            if mount.target.is_symlink() && !mount.target.exists() {
+                fs::remove_file(&mount.target)?;
+            }
+            // `Mount::attach` tries again, and names the path in its error.
+            let _ = mount.create_target();
+        }
+
+        // Docker provides these files too. An image that is in their way runs without them.
+        let _ = fs::remove_file("/etc/mtab");
+        let _ = symlink("/proc/mounts", "/etc/mtab");
+        if let Some(hostname) = &self.hostname {
+            let _ = fs::remove_file("/etc/hostname");
+            let _ = fs::write("/etc/hostname", format!("{hostname}\n"));
+        }
+        Ok(())
+    }
+}
+
+impl Mount {
+    fn attach(&self, users: &UserNamespace) -> io::Result<()> {
+        // The mount point is missing if it is inside an earlier mount.
+        if !self.target.exists() {
+            users.run_as_root(|| self.create_target())?;
+        }
+
+        let path = self.target.canonicalize()?;
+        let is_system =
+            SYSTEM_DIRS.iter().any(|dir| path.starts_with(dir)) && !path.starts_with(SHARED_MEMORY);
+        if is_system || path.parent().is_none() {
+            return Err(io::Error::other("a symlink leads from there to /, /dev, /proc or /sys"));
+        }
+
+        let target = open_target(&path)?;
+        match &self.source {
+            Source::File(_) if path.is_dir() => return Err(io::ErrorKind::IsADirectory.into()),
+            Source::File(detached) | Source::Dir(detached) | Source::Volume(detached) => {
+                detached.attach_on(target.as_fd())?;
+            }
+            Source::Tmpfs { options } => {
+                fchdir(&target)?;
+                let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+                mount(Some("tmpfs"), ".", Some("tmpfs"), flags, Some(options.as_str()))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn create_target(&self) -> io::Result<()> {
+        let (Source::File(_), Some(parent)) = (&self.source, self.target.parent()) else {
+            return fs::create_dir_all(&self.target);
+        };
+        fs::create_dir_all(parent)?;
+        match File::create_new(&self.target) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Opens a mount point. Another task may be changing a volume on the way, so symlinks are refused.
+fn open_target(path: &Path) -> io::Result<impl AsFd + use<>> {
+    let how =
+        OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
+    Ok(openat2(AT_FDCWD, path, how)?)
+}

@@ -1,0 +1,102 @@
+//! Fills an empty volume with the image's files at its mount point, as Docker does for named volumes. This code
+//! runs as root in the container.
+
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::fs::{MetadataExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use nix::unistd::fchdir;
+
+use crate::sandbox::idmap::DetachedMount;
+use crate::sandbox::ids::Owner;
+
+/// Exists in a volume until the copy is complete, so that the next task repeats an interrupted one.
+const UNFINISHED_MARKER: &str = ".berth-populating";
+/// How long a task waits for another one that is filling the same volume.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// Copies the image's directory `source` into `volume`, unless that has files. Changes the current directory.
+pub(super) fn fill_if_empty(volume: &DetachedMount, source: &Path, user: Owner) -> io::Result<()> {
+    if !source.is_dir() {
+        return Ok(());
+    }
+    fchdir(volume)?;
+    if !needs_files()? {
+        return Ok(());
+    }
+    let _lock = lock_current_dir()?;
+    if !needs_files()? {
+        return Ok(());
+    }
+
+    fs::create_dir_all(UNFINISHED_MARKER)?;
+    copy_entries(source)?;
+
+    // A user other than root keeps the volume, because it could not otherwise write to it.
+    let top = fs::metadata(source)?;
+    if user.user == 0 {
+        lchown(".", Some(top.uid()), Some(top.gid()))?;
+    }
+    fs::set_permissions(".", top.permissions())?;
+    fs::remove_dir(UNFINISHED_MARKER)
+}
+
+fn needs_files() -> io::Result<bool> {
+    Ok(fs::read_dir(".")?.next().is_none() || Path::new(UNFINISHED_MARKER).exists())
+}
+
+fn lock_current_dir() -> io::Result<File> {
+    let dir = File::open(".")?;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    while dir.try_lock().is_err() {
+        if Instant::now() > deadline {
+            return Err(nix::Error::EBUSY.into());
+        }
+        thread::sleep(LOCK_RETRY_DELAY);
+    }
+    Ok(dir)
+}
+
+fn copy_entries(source: &Path) -> io::Result<()> {
+    let mut pending = vec![PathBuf::new()];
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(source.join(&dir))? {
+            let entry = entry?;
+            let metadata = entry.metadata()?;
+            let target = dir.join(entry.file_name());
+            copy_entry(&entry.path(), &metadata, &target)?;
+            if metadata.is_dir() {
+                pending.push(target);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn copy_entry(source: &Path, metadata: &Metadata, target: &Path) -> io::Result<()> {
+    // An interrupted copy may have left the file. If it cannot be removed, creating it fails below.
+    let _ = fs::remove_file(target);
+
+    if metadata.is_dir() {
+        fs::create_dir_all(target)?;
+    } else if metadata.is_symlink() {
+        symlink(fs::read_link(source)?, target)?;
+    } else if metadata.is_file() {
+        let mut copy = File::create_new(target)?;
+        io::copy(&mut File::open(source)?, &mut copy)?;
+        copy.set_modified(metadata.modified()?)?;
+    } else {
+        // Layers have no other special files.
+        nix::unistd::mkfifo(target, nix::sys::stat::Mode::empty())?;
+    }
+
+    lchown(target, Some(metadata.uid()), Some(metadata.gid()))?;
+    if !metadata.is_symlink() {
+        fs::set_permissions(target, metadata.permissions())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,68 @@
+//! What the choice of a runtime needs from the Docker executor, before an attempt is passed to either.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_types::image_reference::Reference;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::Shared;
+use super::images::{self, Error, Lookup};
+use crate::executor::{Health, Launch};
+use crate::images::Resolution;
+
+/// How long an attempt waits for an engine that is restarting, or for its first health check.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone)]
+pub(crate) struct EngineHandle {
+    pub(super) shared: Arc<Shared>,
+    pub(super) health: watch::Receiver<Health>,
+}
+
+impl EngineHandle {
+    pub(crate) fn health(&self) -> Health {
+        self.health.borrow().clone()
+    }
+
+    /// Returns why the engine cannot run containers, or `None` if it can.
+    pub(crate) async fn obstacle(&self) -> Option<String> {
+        let is_settled = |health: &Health| match health {
+            Health::Ready { .. } => true,
+            Health::Unavailable { .. } => {
+                *health != super::unprobed(&self.shared.host) && !self.has_ever_responded()
+            }
+        };
+        let _ = timeout(RESTART_TIMEOUT, self.health.clone().wait_for(is_settled)).await;
+
+        match self.health() {
+            Health::Ready { .. } => None,
+            Health::Unavailable { reason } => Some(reason),
+        }
+    }
+
+    pub(crate) fn has_ever_responded(&self) -> bool {
+        self.shared.engine.has_ever_responded()
+    }
+
+    /// See [`Lookup::resolve`].
+    pub(crate) async fn resolve(&self, launch: &Launch, reference: &Reference) -> Result<Resolution, Error> {
+        Box::pin(Lookup { shared: &self.shared, launch }.resolve(reference)).await
+    }
+
+    /// Returns the ID of the image that [`Lookup::local`] finds.
+    pub(crate) async fn find_local(
+        &self,
+        launch: &Launch,
+        reference: &Reference,
+    ) -> Result<Option<String>, Error> {
+        Ok(Lookup { shared: &self.shared, launch }.local(reference).await?.and_then(|image| image.id))
+    }
+
+    /// See [`images::save`].
+    pub(crate) async fn save(&self, id: &str, path: &Path) -> Result<(), Error> {
+        images::save(&self.shared.engine, id, path).await
+    }
+}

@@ -1,0 +1,127 @@
+//! Gets images onto a node (`docs/adr/0167`).
+//!
+//! `access` decides whether and how a tenant may contact a registry, with `credentials`. Both runtimes use them.
+//! The sandbox's images are then fetched by the `store`, which runs unprivileged `helper` processes, and keeps their
+//! results in the `cache`. `local` finds the images in the operator's directory.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use berth_shim::image::{Failure, FailureKind};
+use berth_shim::record::FailureSource;
+use berth_types::image_reference::{self, Reference, Registry};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::executor::{Launch, Program};
+use crate::secrets::SecretError;
+pub use cache::{CacheEntry, cache_entries};
+
+pub(crate) mod access;
+mod cache;
+mod credentials;
+pub(crate) mod helper;
+pub(crate) mod local;
+pub(crate) mod store;
+
+/// Reasons that an image is unavailable. The messages are shown to users.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("cannot use the task's image: {0}; use a name such as `registry.example.com/team/app:1.2`")]
+    Invalid(#[from] image_reference::Error),
+    #[error("cannot use image `{0}`: this node's policy offers it only to other tenants")]
+    Reserved(String),
+    #[error(
+        "cannot pull from registry {registry}: {cause}; an operator can add it to `registries` in the node's policy"
+    )]
+    Registry { registry: Registry, cause: access::Denial },
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    #[error(transparent)]
+    Credentials(#[from] credentials::Error),
+    #[error("cannot pull image `{image}`: {failure}{}", remedy(failure.kind))]
+    NotPulled { image: String, failure: Failure },
+    #[error(
+        "cannot use image `{image}`: the run started with {digest}, which this node does not have; use `berth run \
+         retry --current` for the present image"
+    )]
+    Changed { image: String, digest: String },
+    #[error("cannot update the node's cache of images: {0}")]
+    Cache(#[from] io::Error),
+}
+
+fn remedy(kind: FailureKind) -> &'static str {
+    match kind {
+        FailureKind::Denied => {
+            "; check its name; a private image needs a `pull_secret`, and one that was built on the node needs an \
+             entry under `images` in its policy"
+        }
+        FailureKind::TooLarge => {
+            "; use a smaller image, or ask an operator for more disk space or `image_cache_size`"
+        }
+        FailureKind::Unreachable | FailureKind::Abandoned | FailureKind::Other => "",
+    }
+}
+
+impl Error {
+    pub(crate) fn not_pulled(reference: &Reference, failure: Failure) -> Error {
+        Error::NotPulled { image: reference.to_string(), failure }
+    }
+
+    pub(crate) fn failure_source(&self) -> FailureSource {
+        match self {
+            Error::Secret(error) => error.failure_source(),
+            Error::Credentials(error) => error.failure_source(),
+            Error::Invalid(_) => FailureSource::Task,
+            Error::Reserved(_) | Error::Registry { .. } | Error::NotPulled { .. } | Error::Changed { .. } => {
+                FailureSource::MissingProgram
+            }
+            Error::Cache(_) => FailureSource::Node,
+        }
+    }
+}
+
+/// What an image's name currently stands for.
+#[derive(Debug)]
+pub(crate) struct Resolution {
+    pub(crate) digest: String,
+    pub(crate) warning: Option<String>,
+}
+
+impl Resolution {
+    pub(crate) fn confirmed(digest: String) -> Resolution {
+        Resolution { digest, warning: None }
+    }
+
+    pub(crate) fn from_cache(digest: String, outage: &Failure) -> Resolution {
+        let warning = format!("the registry is unreachable, so the node's cached image was used ({outage})");
+        Resolution { digest, warning: Some(warning) }
+    }
+}
+
+/// Returns the name of a container task's image.
+pub(crate) fn reference_of(launch: &Launch) -> Result<Reference, Error> {
+    let Program::Container { image, .. } = &launch.params.program else {
+        return Err(image_reference::Error::Repository.into());
+    };
+    Ok(image.parse()?)
+}
+
+/// Limits how many of a tenant's attempts do the same thing at once. No tenant waits for another.
+#[derive(Debug, Default)]
+pub(crate) struct TenantLimits(Mutex<HashMap<(String, String), Weak<Semaphore>>>);
+
+impl TenantLimits {
+    /// Waits until fewer than `limit` permits for this tenant and activity exist.
+    pub(crate) async fn acquire(&self, tenant: &str, activity: &str, limit: usize) -> OwnedSemaphorePermit {
+        let semaphore = {
+            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            all.retain(|_, semaphore| semaphore.strong_count() > 0);
+            let known = all.entry((tenant.to_owned(), activity.to_owned())).or_default();
+            let semaphore = known.upgrade().unwrap_or_else(|| Arc::new(Semaphore::new(limit)));
+            *known = Arc::downgrade(&semaphore);
+            semaphore
+        };
+        semaphore.acquire_owned().await.expect("the semaphore is never closed")
+    }
+}

@@ -1,0 +1,168 @@
+//! Decides whether and how a tenant may make this node contact a registry (`docs/adr/0087`).
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use berth_shim::image::{AddressRules, Credentials, Repository, Source};
+use berth_types::image_reference::{Host, Reference, Registry};
+use tokio::net::lookup_host;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+pub(crate) use super::credentials::login_address;
+use super::{Error, credentials};
+use crate::executor::Launch;
+use crate::networks;
+use crate::policy::Policy;
+use crate::secrets::Secrets;
+
+const DOCKER_HUB_API: &str = "registry-1.docker.io";
+const HTTPS_PORT: u16 = 443;
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Denial {
+    #[error("this node allows only the registries in its policy")]
+    NotListed,
+    #[error("tasks on this node may not connect to its address")]
+    Address,
+    #[error("its name does not resolve: {0}")]
+    Unresolved(io::Error),
+}
+
+/// One tenant's way to a registry.
+#[derive(Debug)]
+pub(crate) struct Access {
+    pub(crate) credentials: Option<Credentials>,
+    /// True if the policy lists the registry for the tenant.
+    pub(crate) is_listed: bool,
+    /// True if every tenant could make the same requests.
+    pub(crate) is_public: bool,
+    plain_http: bool,
+    rules: AddressRules,
+}
+
+impl Access {
+    /// Applies the policy to an image's registry. The task's own credentials come before those of the policy.
+    pub(crate) async fn check(
+        policy: &Policy,
+        secrets: &Secrets,
+        launch: &Launch,
+        image: &Reference,
+    ) -> Result<Access, Error> {
+        let tenant = &launch.params.labels.tenant;
+        let registry = &image.registry;
+        let grant = policy.registry_grant(registry, tenant);
+        if grant.is_none() && policy.listed_registries_only {
+            return Err(Error::Registry { registry: registry.clone(), cause: Denial::NotListed });
+        }
+
+        let credentials = if let Some(name) = &launch.params.container.pull_secret {
+            let secrets = secrets.clone();
+            let attempt = launch.attempt;
+            let wanted = name.clone();
+            let value = spawn_blocking(move || secrets.fetch_one(attempt, &wanted));
+            let value = value.await.expect("the blocking task does not panic")?;
+            Some(credentials::from_secret(name, &value, registry)?)
+        } else if let Some(file) = grant.and_then(|grant| grant.auth_file.as_ref()) {
+            Some(credentials::from_file(file, registry).await?)
+        } else {
+            None
+        };
+
+        // Any registry could redirect to one that is listed for only some tenants.
+        let listed = || policy.registries.iter().filter(|grant| grant.tenants.includes(tenant));
+        Ok(Access {
+            is_public: credentials.is_none() && listed().all(|grant| grant.tenants.is_all()),
+            credentials,
+            is_listed: grant.is_some(),
+            plain_http: grant.is_some_and(|grant| grant.plain_http),
+            rules: AddressRules {
+                denied_networks: networks::unreachable_networks(),
+                denied_ports: policy.all_berth_ports(),
+                listed: listed().map(|grant| grant.host.to_string()).collect(),
+            },
+        })
+    }
+
+    /// Returns the image's source for a helper process, which checks the address of each connection.
+    pub(crate) fn source(&self, image: &Reference) -> Source {
+        let registry = &image.registry;
+        Source::Registry(Box::new(Repository {
+            host: if registry.is_docker_hub() { DOCKER_HUB_API.to_owned() } else { registry.to_string() },
+            name: image.repository().to_owned(),
+            version: image.version().to_owned(),
+            credentials: self.credentials.clone(),
+            plain_http: self.plain_http,
+            rules: self.rules.clone(),
+        }))
+    }
+
+    /// Checks a registry's addresses in advance, for the Docker engine, which makes its own connections.
+    pub(crate) async fn check_addresses(&self, registry: &Registry) -> Result<(), Error> {
+        // No tenant controls Docker Hub's name, and the engine may use a mirror where it does not resolve.
+        if self.is_listed || registry.is_docker_hub() {
+            return Ok(());
+        }
+
+        let deny = |cause| Error::Registry { registry: registry.clone(), cause };
+        let port = registry.port.unwrap_or(HTTPS_PORT);
+        let addresses = match &registry.host {
+            Host::Address(address) => vec![SocketAddr::new(*address, port)],
+            // Resolvers disagree about these names, which RFC 6761 reserves for loopback.
+            Host::Name(name) if name.rsplit('.').next() == Some("localhost") => {
+                return Err(deny(Denial::Address));
+            }
+            Host::Name(name) => resolve(name, port).await.map_err(|error| deny(Denial::Unresolved(error)))?,
+        };
+        if addresses.into_iter().any(|address| self.rules.denies(address)) {
+            return Err(deny(Denial::Address));
+        }
+        Ok(())
+    }
+}
+
+async fn resolve(name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    Ok(timeout(RESOLVE_TIMEOUT, lookup_host((name, port))).await??.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_types::fixtures::test_launch;
+    use berth_types::id::AttemptHandle;
+
+    use super::*;
+    use crate::executor::Program;
+
+    async fn check(host: &str, policy: &Policy) -> Result<(), Error> {
+        let image: Reference = format!("{host}/app").parse().unwrap();
+        let (name, boot_id, dir, contact) = Default::default();
+        let params = test_launch(Program::Transfer);
+        let launch = Launch { attempt: AttemptHandle(1), name, boot_id, dir, contact, params };
+        let access = Access::check(policy, &Secrets::new("/nowhere".into(), None), &launch, &image).await?;
+        access.check_addresses(&image.registry).await
+    }
+
+    #[tokio::test]
+    async fn denies_addresses_that_tasks_cannot_reach() {
+        let loopback =
+            "127.0.0.1:8500 127.9.9.9 0.0.0.0:80 localhost a.localhost:1 [::1] [::] [::ffff:7f00:1]";
+        let others =
+            "169.254.169.254 [fe80::1] 168.63.129.16 [fd00:ec2::254] 198.18.0.7 198.19.0.1 203.0.113.7:7070";
+        for host in loopback.split(' ').chain(others.split(' ')) {
+            let checked = check(host, &Policy::default()).await;
+            assert!(matches!(checked, Err(Error::Registry { cause: Denial::Address, .. })), "{host}");
+        }
+    }
+
+    #[tokio::test]
+    async fn allows_other_addresses_unless_registries_must_be_listed() {
+        let strict = Policy { listed_registries_only: true, ..Policy::default() };
+        for host in ["docker.io", "203.0.113.7", "10.1.2.3:5000", "[2001:db8::1]:443"] {
+            assert!(check(host, &Policy::default()).await.is_ok(), "{host}");
+            let checked = check(host, &strict).await;
+            assert!(matches!(checked, Err(Error::Registry { cause: Denial::NotListed, .. })), "{host}");
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Runs the shim's helper processes for images. See [`berth_shim::image`].
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use berth_shim::image::{
+    Failure, FailureKind, IMAGE_FLAG, Image, Message, REQUEST_VARIABLE, Request, Source,
+};
+use berth_shim::launch::is_proxy;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::process::Command;
+use tokio::time::timeout;
+
+/// Enough for an image's configuration or its user databases.
+const MESSAGE_BYTES_MAX: u64 = 16 << 20;
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(120);
+
+fn command(program: &Path, request: &Request) -> Result<std::process::Command, Failure> {
+    let is_inherited = |name: &str| is_proxy(name) || matches!(name, "SSL_CERT_FILE" | "SSL_CERT_DIR");
+    let mut command = std::process::Command::new(program);
+    command
+        .args([berth_shim::SHIM, IMAGE_FLAG])
+        .env_clear()
+        .envs(std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited)))
+        .env(REQUEST_VARIABLE, serde_json::to_string(request).map_err(Failure::other)?);
+    Ok(command)
+}
+
+/// Sends a request to a new helper and returns its reply. Dropping the future kills the helper.
+pub(super) async fn call<T: DeserializeOwned>(
+    program: &Path,
+    request: &Request,
+    stdin: Stdio,
+    stdout: Stdio,
+    mut on_progress: impl FnMut(u64),
+) -> Result<T, Failure> {
+    let mut child = Command::from(command(program, request)?)
+        .stdin(stdin)
+        .stdout(stdout)
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
+    let mut messages = BufReader::new(child.stderr.take().expect("stderr is a pipe"));
+
+    let result = loop {
+        let mut line = Vec::new();
+        (&mut messages).take(MESSAGE_BYTES_MAX).read_until(b'\n', &mut line).await?;
+        match serde_json::from_slice(&line) {
+            Ok(Message::Progress(bytes)) => on_progress(bytes),
+            Ok(Message::Reply(reply)) => break Ok(reply),
+            Ok(Message::Failed(failure)) => break Err(failure),
+            Err(_) => break Err(crash()),
+        }
+    };
+
+    // The helper must be gone before its files are used.
+    child.kill().await?;
+    result
+}
+
+fn crash() -> Failure {
+    Failure::other("the process that reads the image ended without a result")
+}
+
+/// Describes an image, or returns `None` if it has the `known_digest`.
+pub(crate) async fn describe(
+    program: &Path,
+    source: Source,
+    known_digest: Option<String>,
+) -> Result<Option<Image>, Failure> {
+    let request = Request::Describe { source, known_digest };
+    let reply =
+        timeout(DESCRIBE_TIMEOUT, call(program, &request, Stdio::null(), Stdio::null(), |_| {})).await;
+    reply.map_err(|_| Failure::new(FailureKind::Unreachable, "the request for its manifest timed out"))?
+}
+
+/// Checks that the kernel can mount images whose layers are in the file system of the new directory `dir`. Blocks.
+pub(super) fn probe(program: &Path, dir: &Path) -> Result<(), Failure> {
+    let output = command(program, &Request::Probe { dir: dir.to_owned() })?.output()?;
+    match serde_json::from_slice(&output.stderr) {
+        Ok(Message::Reply(())) => Ok(()),
+        Ok(Message::Failed(failure)) => Err(failure),
+        Ok(Message::Progress(_)) | Err(_) => Err(crash()),
+    }
+}

@@ -1,0 +1,188 @@
+//! The executor of a real node. It passes each attempt to one of two runtimes (`docs/adr/0166`):
+//!
+//! ```text
+//! exec, python, transfer ───────────────> the sandbox (module `exec`)
+//! container ──> resolver: choose, pull ─┬─^
+//!                                       └─> the Docker engine (module `docker`)
+//! ```
+
+use std::collections::{BTreeSet, HashSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use berth_shim::cgroup::LiveUsage;
+use berth_types::id::AttemptHandle;
+use berth_types::time::Millis;
+use futures_util::future::BoxFuture;
+
+use crate::docker::{self, DockerExecutor};
+use crate::exec::{self, ExecExecutor};
+use crate::executor::{EventSink, Executor, Health, ImageResolver, Kind, Launch, Recovered, Registration};
+use crate::inspect::{AttemptRef, ExecChannels, ExecSpec, Inspector};
+use resolver::{Prepared, Resolver};
+
+mod resolver;
+
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// Whether the node accepts `exec` tasks, `container` tasks or both. Either kind is recovered regardless.
+    pub kinds: BTreeSet<Kind>,
+    pub sandbox: exec::Config,
+    pub engine: docker::Config,
+    /// The directory of the sandbox's images. It is on the file system of the attempts' directories.
+    pub layers: PathBuf,
+}
+
+/// Runs `exec` and `container` attempts.
+#[derive(Debug)]
+pub struct Runtimes {
+    config: Config,
+    sink: EventSink,
+    sandbox: ExecExecutor,
+    /// `None` if the node neither accepts containers nor has any.
+    engine: Option<DockerExecutor>,
+    resolver: Option<Resolver>,
+    /// The attempts that were passed to `engine`, until they are removed.
+    on_engine: HashSet<AttemptHandle>,
+}
+
+impl Runtimes {
+    /// Probes the runtimes and starts their threads. Dropping the executor leaves its tasks running.
+    pub fn new(config: Config, sink: EventSink) -> Runtimes {
+        let sandbox = ExecExecutor::new(config.sandbox.clone(), sink.clone());
+        let engine = config
+            .kinds
+            .contains(&Kind::Container)
+            .then(|| DockerExecutor::new(config.engine.clone(), sink.clone()));
+        let resolver = engine.as_ref().map(|engine| Resolver::new(&config, &sandbox, engine.handle()));
+        Runtimes { config, sink, sandbox, engine, resolver, on_engine: HashSet::new() }
+    }
+
+    fn engine(&mut self) -> &mut DockerExecutor {
+        self.engine.get_or_insert_with(|| DockerExecutor::new(self.config.engine.clone(), self.sink.clone()))
+    }
+
+    fn runtime_of(&mut self, attempt: AttemptHandle) -> &mut dyn Executor {
+        if self.on_engine.contains(&attempt) { self.engine() } else { &mut self.sandbox }
+    }
+
+    fn take_prepared(&self, attempt: AttemptHandle) -> Option<Prepared> {
+        self.resolver.as_ref()?.take(attempt)
+    }
+}
+
+impl Executor for Runtimes {
+    fn kinds(&self) -> &'static [Kind] {
+        &[Kind::Exec, Kind::Container]
+    }
+
+    fn health(&self) -> Health {
+        let containers = self.resolver.as_ref().map(|resolver| resolver.health(self.sandbox.health()));
+        match containers {
+            Some(health @ Health::Unavailable { .. }) => health,
+            Some(health) if !self.config.kinds.contains(&Kind::Exec) => health,
+            Some(Health::Ready { .. }) | None => self.sandbox.health(),
+        }
+    }
+
+    fn offered_kinds(&self) -> Vec<(Kind, Health)> {
+        let mut offers = Vec::new();
+        if self.config.kinds.contains(&Kind::Exec) {
+            offers.extend(self.sandbox.offered_kinds());
+        }
+        if let Some(resolver) = &self.resolver {
+            offers.push((Kind::Container, resolver.health(self.sandbox.health())));
+        }
+        offers
+    }
+
+    fn self_test(&mut self) -> Result<(), String> {
+        self.sandbox.self_test()
+    }
+
+    fn inspector(&self) -> Option<Arc<dyn Inspector>> {
+        let engine = self.engine.as_ref().and_then(Executor::inspector);
+        Some(Arc::new(Inspectors { sandbox: self.sandbox.inspector()?, engine }))
+    }
+
+    fn image_resolver(&self) -> Option<Arc<dyn ImageResolver>> {
+        Some(Arc::new(self.resolver.clone()?))
+    }
+
+    fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
+        let (on_engine, others): (Vec<_>, Vec<_>) =
+            known.into_iter().partition(|launch| docker::has_attempt(&launch.dir));
+        self.on_engine.extend(on_engine.iter().map(|launch| launch.attempt));
+
+        let mut found = self.sandbox.recover(others);
+        if self.engine.is_some() || !on_engine.is_empty() {
+            found.extend(self.engine().recover(on_engine));
+        }
+        found
+    }
+
+    fn start(&mut self, launch: Launch) {
+        match self.take_prepared(launch.attempt) {
+            Some(Prepared::Sandbox(Some(image))) => self.sandbox.start_container(launch, *image),
+            Some(Prepared::Engine) => {
+                self.on_engine.insert(launch.attempt);
+                self.engine().start(launch);
+            }
+            Some(Prepared::Sandbox(None)) | None => self.runtime_of(launch.attempt).start(launch),
+        }
+    }
+
+    fn stop(&mut self, attempt: AttemptHandle, grace: Millis) {
+        self.runtime_of(attempt).stop(attempt, grace);
+    }
+
+    fn remove(&mut self, attempt: AttemptHandle) {
+        self.take_prepared(attempt);
+        self.runtime_of(attempt).remove(attempt);
+        self.on_engine.remove(&attempt);
+    }
+
+    fn orphans(&mut self) -> Vec<String> {
+        self.sandbox.orphans()
+    }
+
+    fn kill_orphan(&mut self, name: &str) {
+        self.sandbox.kill_orphan(name);
+    }
+
+    fn on_registered(&mut self, registration: Registration) {
+        if let Some(engine) = &mut self.engine {
+            engine.on_registered(registration);
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Inspectors {
+    sandbox: Arc<dyn Inspector>,
+    engine: Option<Arc<dyn Inspector>>,
+}
+
+impl Inspectors {
+    fn of(&self, attempt: AttemptRef<'_>) -> &dyn Inspector {
+        match &self.engine {
+            Some(engine) if docker::has_attempt(attempt.dir) => &**engine,
+            _ => &*self.sandbox,
+        }
+    }
+}
+
+impl Inspector for Inspectors {
+    fn exec(
+        &self,
+        attempt: AttemptRef<'_>,
+        spec: ExecSpec,
+        channels: ExecChannels,
+    ) -> BoxFuture<'static, ()> {
+        self.of(attempt).exec(attempt, spec, channels)
+    }
+
+    fn usage(&self, attempt: AttemptRef<'_>) -> BoxFuture<'static, Option<LiveUsage>> {
+        self.of(attempt).usage(attempt)
+    }
+}

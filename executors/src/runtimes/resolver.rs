@@ -1,0 +1,281 @@
+//! Chooses the runtime of a container, and gets its image ready for that runtime.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use berth_shim::record::FailureSource;
+use berth_types::id::AttemptHandle;
+use berth_types::image_reference::Reference;
+use berth_types::model::ContainerRuntime;
+use berth_types::name::NameKind;
+use futures_util::future::BoxFuture;
+use tokio::task::spawn_blocking;
+
+use super::Config;
+use crate::container::DEFAULT_CAPABILITIES;
+use crate::docker::{EngineHandle, EngineImageError};
+use crate::exec::ExecExecutor;
+use crate::executor::{Health, ImageFailure, ImageResolver, Launch, ResolvedImage, exit};
+use crate::images::access::Access;
+use crate::images::store::{ScratchDir, Store, UnpackedImage};
+use crate::images::{self, Resolution, TenantLimits, local};
+use crate::policy::{ImageAccess, Policy};
+use crate::secrets::Secrets;
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Image(#[from] images::Error),
+    #[error(transparent)]
+    Engine(#[from] EngineImageError),
+    #[error("cannot run the container in Berth's sandbox, because {sandbox}, or with Docker: {engine}")]
+    NoRuntime { sandbox: String, engine: String },
+    #[error("cannot pull the image: the assignment has an invalid tenant or no digest")]
+    InvalidAssignment,
+}
+
+impl From<Error> for ImageFailure {
+    fn from(error: Error) -> ImageFailure {
+        let source = match &error {
+            Error::Image(error) => error.failure_source(),
+            Error::Engine(error) => error.failure_source(),
+            Error::NoRuntime { .. } => FailureSource::MissingProgram,
+            Error::InvalidAssignment => FailureSource::Task,
+        };
+        ImageFailure { message: error.to_string(), source: exit::convert_failure_source(source) }
+    }
+}
+
+/// The runtime of an attempt that has not started.
+#[derive(Debug)]
+pub(super) enum Prepared {
+    /// The engine pulls the image as part of the start.
+    Engine,
+    /// The image is `None` until it has been pulled.
+    Sandbox(Option<Box<UnpackedImage>>),
+}
+
+/// Where the sandbox gets an image from.
+enum Origin {
+    ImageDir(PathBuf),
+    /// The policy offers the image with this ID in the engine.
+    Engine(String),
+    Registry(Box<Access>),
+}
+
+/// Clones share their state.
+#[derive(Debug, Clone)]
+pub(super) struct Resolver {
+    policy: Arc<Policy>,
+    secrets: Secrets,
+    store: Arc<Store>,
+    engine: EngineHandle,
+    /// Why the sandbox can run no image on this node, as a clause that follows "because".
+    sandbox_obstacle: Option<String>,
+    prepared: Arc<Mutex<HashMap<AttemptHandle, Prepared>>>,
+}
+
+impl Resolver {
+    pub(super) fn new(config: &Config, sandbox: &ExecExecutor, engine: EngineHandle) -> Resolver {
+        let store = Store {
+            program: config.sandbox.shim_program.clone(),
+            dir: config.layers.clone(),
+            bytes_max: config.engine.images.bytes_max,
+            limits: TenantLimits::default(),
+        };
+        let sandbox_obstacle = sandbox.container_obstacle().or_else(|| {
+            let cause = store.probe().err()?;
+            Some(format!(
+                "it cannot mount a layer ({cause}); that needs Linux 5.19, user namespaces, and a data directory on \
+                 ext4, XFS or Btrfs"
+            ))
+        });
+        Resolver {
+            policy: Arc::new(config.sandbox.policy.clone()),
+            secrets: config.sandbox.secrets.clone(),
+            store: Arc::new(store),
+            engine,
+            sandbox_obstacle,
+            prepared: Arc::default(),
+        }
+    }
+
+    /// Reports whether the node can run containers, given the health of its sandbox.
+    pub(super) fn health(&self, sandbox: Health) -> Health {
+        match (&self.sandbox_obstacle, sandbox, self.engine.health()) {
+            (None, Health::Ready { missing, .. }, Health::Ready { detail, .. }) => {
+                Health::Ready { detail: format!("sandbox; Docker {detail}"), missing }
+            }
+            (None, Health::Ready { missing, .. }, Health::Unavailable { reason }) => {
+                let expects_engine = !self.policy.docker_engine.tenants.is_empty();
+                let detail = if expects_engine { format!("sandbox; {reason}") } else { "sandbox".to_owned() };
+                Health::Ready { detail, missing }
+            }
+            (None, Health::Unavailable { .. }, engine) => engine,
+            (Some(obstacle), _, Health::Ready { detail, missing }) => {
+                Health::Ready { detail: format!("Docker {detail}; no sandbox, because {obstacle}"), missing }
+            }
+            (Some(obstacle), _, Health::Unavailable { reason }) => Health::Unavailable {
+                reason: format!("{reason}. Berth's sandbox cannot run images either, because {obstacle}"),
+            },
+        }
+    }
+
+    pub(super) fn take(&self, attempt: AttemptHandle) -> Option<Prepared> {
+        self.prepared().remove(&attempt)
+    }
+
+    fn prepared(&self) -> MutexGuard<'_, HashMap<AttemptHandle, Prepared>> {
+        self.prepared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn choose_and_resolve(&self, launch: &Launch) -> Result<ResolvedImage, Error> {
+        // The name becomes part of paths in the cache.
+        if !NameKind::Object.is_valid(&launch.params.labels.tenant) {
+            return Err(Error::InvalidAssignment);
+        }
+        let reference = images::reference_of(launch)?;
+        let runtime = self.choose_runtime(launch, &reference).await?;
+        let is_sandboxed = runtime == ContainerRuntime::Sandbox;
+
+        let Resolution { digest, warning } = match &launch.params.image_digest {
+            Some(digest) => Resolution::confirmed(digest.clone()),
+            None if is_sandboxed => self.resolve_for_sandbox(launch, &reference).await?,
+            None => self.engine.resolve(launch, &reference).await?,
+        };
+
+        self.prepared()
+            .insert(launch.attempt, if is_sandboxed { Prepared::Sandbox(None) } else { Prepared::Engine });
+        Ok(ResolvedImage { digest, runtime, warning })
+    }
+
+    async fn choose_runtime(
+        &self,
+        launch: &Launch,
+        reference: &Reference,
+    ) -> Result<ContainerRuntime, Error> {
+        let has_grant = self.policy.docker_engine.tenants.includes(&launch.params.labels.tenant);
+        let sandbox_obstacle = self.sandbox_obstacle.clone().or_else(|| host_privilege(launch));
+        if !has_grant && sandbox_obstacle.is_none() {
+            return Ok(ContainerRuntime::Sandbox);
+        }
+
+        let engine_obstacle = if self.find_in_image_dir(launch, reference).await?.is_some() {
+            Some("the image is in the node's `image_dir`; add it to the engine with `docker load`".to_owned())
+        } else {
+            self.engine.obstacle().await
+        };
+        match (engine_obstacle, sandbox_obstacle) {
+            (None, _) if has_grant => Ok(ContainerRuntime::Engine),
+            (_, None) => Ok(ContainerRuntime::Sandbox),
+            (None, Some(_)) => Ok(ContainerRuntime::RestrictedEngine),
+            (Some(engine), Some(sandbox)) => Err(Error::NoRuntime { sandbox, engine }),
+        }
+    }
+
+    async fn resolve_for_sandbox(&self, launch: &Launch, reference: &Reference) -> Result<Resolution, Error> {
+        Ok(match self.origin(launch, reference).await? {
+            Origin::ImageDir(path) => {
+                Resolution::confirmed(self.store.resolve_local(launch, reference, &path, None).await?)
+            }
+            Origin::Engine(id) => Resolution::confirmed(id),
+            Origin::Registry(access) => self.store.resolve(launch, reference, &access).await?,
+        })
+    }
+
+    async fn pull_for_sandbox(&self, launch: &Launch) -> Result<UnpackedImage, Error> {
+        let store = &self.store;
+        let reference = &images::reference_of(launch)?;
+        let digest = launch.params.image_digest.as_ref().ok_or(Error::InvalidAssignment)?;
+        let name = &reference.with_digest(digest).map_err(images::Error::from)?;
+
+        let _same_image = store.limits.acquire(&launch.params.labels.tenant, digest, 1).await;
+        if let Some(image) = store.cached(launch, reference, digest).await {
+            return Ok(image);
+        }
+
+        match self.origin(launch, reference).await? {
+            Origin::Registry(access) => Ok(store.pull(launch, name, &access).await?),
+            Origin::ImageDir(path) => {
+                if store.resolve_local(launch, reference, &path, None).await? != *digest {
+                    return Err(images::Error::Changed {
+                        image: reference.to_string(),
+                        digest: digest.clone(),
+                    }
+                    .into());
+                }
+                Ok(store.import(launch, name, &path).await?)
+            }
+            Origin::Engine(id) => {
+                let scratch = ScratchDir::create(launch, "export").map_err(images::Error::from)?;
+                let archive = scratch.0.join("image.tar");
+                self.engine.save(&id, &archive).await?;
+                store.resolve_local(launch, reference, &archive, Some(digest)).await?;
+                Ok(store.import(launch, name, &archive).await?)
+            }
+        }
+    }
+
+    async fn origin(&self, launch: &Launch, reference: &Reference) -> Result<Origin, Error> {
+        if let Some(path) = self.find_in_image_dir(launch, reference).await? {
+            return Ok(Origin::ImageDir(path));
+        }
+
+        // While an engine is down, a registry's image must not stand in for a local one of the same name.
+        let tenant = &launch.params.labels.tenant;
+        if self.policy.image_access(&reference.spellings(), tenant) == ImageAccess::Offered
+            && (self.engine.obstacle().await.is_none() || self.engine.has_ever_responded())
+            && let Some(id) = self.engine.find_local(launch, reference).await?
+        {
+            return Ok(Origin::Engine(id));
+        }
+
+        Ok(Origin::Registry(Box::new(Access::check(&self.policy, &self.secrets, launch, reference).await?)))
+    }
+
+    async fn find_in_image_dir(
+        &self,
+        launch: &Launch,
+        reference: &Reference,
+    ) -> Result<Option<PathBuf>, images::Error> {
+        let policy = Arc::clone(&self.policy);
+        let reference = reference.clone();
+        let tenant = launch.params.labels.tenant.clone();
+        spawn_blocking(move || local::find(&policy, &reference, &tenant))
+            .await
+            .expect("the blocking task does not panic")
+    }
+}
+
+/// Names a privilege that the task requests, and that would have no effect in a user namespace.
+fn host_privilege(launch: &Launch) -> Option<String> {
+    let security = &launch.params.security;
+    if security.privileged {
+        return Some("the task is `privileged`".to_owned());
+    }
+    let capability =
+        security.capabilities.iter().find(|name| !DEFAULT_CAPABILITIES.contains(&name.as_str()))?;
+    Some(format!("the task requests the capability {capability}"))
+}
+
+impl ImageResolver for Resolver {
+    fn resolve(&self, launch: Launch) -> BoxFuture<'static, Result<ResolvedImage, ImageFailure>> {
+        let resolver = self.clone();
+        Box::pin(async move { Ok(resolver.choose_and_resolve(&launch).await?) })
+    }
+
+    fn pull(&self, launch: Launch) -> BoxFuture<'static, Result<(), ImageFailure>> {
+        let resolver = self.clone();
+        Box::pin(async move {
+            if !matches!(resolver.prepared().get(&launch.attempt), Some(Prepared::Sandbox(_))) {
+                return Ok(());
+            }
+            let image = resolver.pull_for_sandbox(&launch).await?;
+            if let Some(prepared) = resolver.prepared().get_mut(&launch.attempt) {
+                *prepared = Prepared::Sandbox(Some(Box::new(image)));
+            }
+            Ok(())
+        })
+    }
+}
