@@ -1,11 +1,13 @@
 //! Fetches an attempt's upload and inputs before its executor starts it, and stores its outputs before the supervisor learns its
 //! result (`docs/adr/0111`). It also holds a start back until the names of services have arrived, and a stop until
-//! traffic has drained (`docs/adr/0121`). Other attempts pass straight through.
+//! traffic has drained (`docs/adr/0121`). A container's image is pinned to a digest last, because its name can be an
+//! input. Other attempts pass straight through.
 //!
 //! Nothing here is journaled. To the supervisor the attempt is live throughout, so timeouts, disk quotas and stop
 //! requests apply. After a crash, the executor reports its result again and the outputs are stored again.
 
 mod blobs;
+mod images;
 mod inputs;
 mod outputs;
 pub(crate) mod uploads;
@@ -18,7 +20,8 @@ use std::time::Duration;
 
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_executors::executor::{
-    AttemptResult, Event, Executor, Health, Kind, Launch, Recovered, Registration,
+    AttemptResult, Event, Executor, Health, ImageFailure, ImageResolver, Kind, Launch, Recovered,
+    Registration,
 };
 use berth_executors::inspect::Inspector;
 use berth_types::id::AttemptHandle;
@@ -43,6 +46,29 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const INPUT_TRIES: u32 = 15;
 
 type SharedExecutor = Arc<Mutex<Box<dyn Executor>>>;
+
+/// The reason why an attempt never reached its executor.
+#[derive(Debug, thiserror::Error)]
+enum StartError {
+    #[error("cannot fetch the task's inputs: {0}")]
+    Inputs(#[source] Error),
+    #[error("{}", .0.message)]
+    Resolve(ImageFailure),
+    #[error("cannot record the image's digest: {0}")]
+    Pin(#[source] Error),
+}
+
+impl StartError {
+    fn failure_source(&self) -> FailureSource {
+        match self {
+            StartError::Resolve(failure) => failure.source,
+            StartError::Inputs(error) | StartError::Pin(error) => match error {
+                Error::Refused(_) => FailureSource::Task,
+                Error::Unreachable(_) | Error::Io(_) => FailureSource::Node,
+            },
+        }
+    }
+}
 
 /// The dependencies of a [`Stager`].
 pub(crate) struct Deps<'a> {
@@ -125,10 +151,11 @@ impl Stager {
         self: Arc<Self>,
         mut launch: Launch,
         executor: SharedExecutor,
+        resolver: Option<Arc<dyn ImageResolver>>,
         stop: CancellationToken,
     ) {
         let attempt = launch.attempt;
-        let prepared = stop.run_until_cancelled(self.prepare(&mut launch)).await;
+        let prepared = stop.run_until_cancelled(self.prepare(&mut launch, resolver.as_deref())).await;
         let start = move || {
             // A stop request is either seen under this lock, or reaches the executor after the start.
             let mut executor = lock(&executor);
@@ -138,8 +165,7 @@ impl Stager {
                     return None;
                 }
                 Some(Err(error)) => {
-                    let message = format!("cannot fetch the task's inputs: {error}");
-                    (EndReason::StartFailed(message.into()), failure_source(&error))
+                    (EndReason::StartFailed(error.to_string().into()), error.failure_source())
                 }
                 None => (EndReason::Cancelled("stopped before it started".into()), FailureSource::Task),
             };
@@ -153,14 +179,32 @@ impl Stager {
         }
     }
 
-    async fn prepare(&self, launch: &mut Launch) -> Result<(), Error> {
+    async fn prepare(
+        &self,
+        launch: &mut Launch,
+        resolver: Option<&dyn ImageResolver>,
+    ) -> Result<(), StartError> {
         if let Some(network) = &self.network {
             network.wait_for_names(launch).await;
         }
+        self.fetch_inputs(launch).await.map_err(StartError::Inputs)?;
+
+        if let Some(resolver) = resolver {
+            let digest = images::pin(&self.blobs, resolver, launch).await?;
+            launch.params.image_digest = Some(digest.to_string());
+        }
+        Ok(())
+    }
+
+    async fn fetch_inputs(&self, launch: &mut Launch) -> Result<(), Error> {
         let slots = self.slots_of(&launch.params.labels.tenant);
         if let Some(name) = &launch.params.upload {
             self.uploads.fetch(&self.blobs, launch.attempt, name, &slots).await?;
         }
+        if !launch.params.needs_inputs {
+            return Ok(());
+        }
+
         let _slot = slots.acquire().await;
         let mut tries = 0;
         while launch.params.needs_inputs {
@@ -269,10 +313,13 @@ impl Executor for StagedExecutor {
         let stop = self.stager.track(&launch);
         let needs_upload = launch.params.upload.as_ref().is_some_and(|name| !self.stager.uploads.touch(name));
         let needs_names = self.stager.network.as_ref().is_some_and(|network| !network.has_names_for(&launch));
-        if needs_names || needs_upload || launch.params.needs_inputs {
+        let is_container = launch.params.program.kind() == Kind::Container;
+        let resolver = if is_container { lock(&self.inner).image_resolver() } else { None };
+        if needs_names || needs_upload || launch.params.needs_inputs || resolver.is_some() {
             self.stager.spawn(Arc::clone(&self.stager).prepare_and_start(
                 launch,
                 Arc::clone(&self.inner),
+                resolver,
                 stop,
             ));
         } else {
@@ -324,13 +371,6 @@ impl Executor for StagedExecutor {
 
     fn kill_orphan(&mut self, name: &str) {
         lock(&self.inner).kill_orphan(name);
-    }
-}
-
-fn failure_source(error: &Error) -> FailureSource {
-    match error {
-        Error::Refused(_) => FailureSource::Task,
-        Error::Unreachable(_) | Error::Io(_) => FailureSource::Node,
     }
 }
 

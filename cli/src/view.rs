@@ -3,6 +3,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod control;
+pub(crate) mod image;
 pub(crate) mod job;
 pub(crate) mod lineage;
 pub(crate) mod node;

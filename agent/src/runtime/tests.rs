@@ -77,6 +77,13 @@ impl Agents for Leader {
         Err(Status::unimplemented("no services"))
     }
 
+    async fn pin_image(
+        &self,
+        _: Call<proto::PinImageRequest>,
+    ) -> Result<Response<proto::PinImageReply>, Status> {
+        Err(Status::unimplemented("the fake leader does not support images"))
+    }
+
     async fn run_dir_owners(
         &self,
         _: Call<proto::RunDirs>,

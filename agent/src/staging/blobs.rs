@@ -22,7 +22,7 @@ use tonic::{Response, Status};
 
 use crate::servers::ServerChannel;
 
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The lowest expected rate at which a server searches blobs for secrets.
 const SEARCH_BYTES_PER_SECOND: u64 = 256 << 10;
 /// How long a request is retried. Long enough to outlast a leader change.
@@ -78,7 +78,9 @@ impl BlobClient {
         let (blobs, contents) = spawn_blocking(hash).await.map_err(io::Error::other)??;
         let all = AttemptBlobsRequest { attempt: attempt.0, blobs: convert::to_proto(&blobs) };
         let mut missing = self
-            .call(&all, RESPONSE_TIMEOUT, |mut client, all| async move { client.reserve(all).await })
+            .call(&all, RESPONSE_TIMEOUT, |channel, all| async move {
+                AttemptBlobsClient::new(channel).reserve(all).await
+            })
             .await?;
         for _ in 0..ROUNDS_MAX {
             let wanted = convert::from_proto(&missing.blobs).map_err(io::Error::other)?;
@@ -88,15 +90,15 @@ impl BlobClient {
                     .await
                     .map_err(io::Error::other)??;
                 let write = WriteAttemptBlobsRequest { attempt: attempt.0, parts };
-                self.call(
-                    &write,
-                    RESPONSE_TIMEOUT,
-                    |mut client, write| async move { client.write(write).await },
-                )
+                self.call(&write, RESPONSE_TIMEOUT, |channel, write| async move {
+                    AttemptBlobsClient::new(channel).write(write).await
+                })
                 .await?;
             }
             missing = self
-                .call(&all, commit_timeout(&blobs), |mut client, all| async move { client.commit(all).await })
+                .call(&all, commit_timeout(&blobs), |channel, all| async move {
+                    AttemptBlobsClient::new(channel).commit(all).await
+                })
                 .await?;
             if missing.blobs.is_empty() {
                 return Ok(blobs);
@@ -115,17 +117,19 @@ impl BlobClient {
     ) -> Result<Vec<Bytes>, Error> {
         let read = ReadUploadRequest { attempt: attempt.0, ranges: convert::ranges_to_proto(ranges), verify };
         Ok(self
-            .call(&read, RESPONSE_TIMEOUT, |mut client, read| async move { client.read_upload(read).await })
+            .call(&read, RESPONSE_TIMEOUT, |channel, read| async move {
+                AttemptBlobsClient::new(channel).read_upload(read).await
+            })
             .await?
             .data)
     }
 
     /// Sends an idempotent request, with retries.
-    async fn call<Q: Clone, R, F: Future<Output = Result<Response<R>, Status>>>(
+    pub(super) async fn call<Q: Clone, R, F: Future<Output = Result<Response<R>, Status>>>(
         &self,
         request: &Q,
         within: Duration,
-        send: impl Fn(AttemptBlobsClient<ServerChannel>, Q) -> F,
+        send: impl Fn(ServerChannel, Q) -> F,
     ) -> Result<R, Error> {
         let mut sessions = self.sessions.clone();
         let deadline = Instant::now() + RETRY_PERIOD;
@@ -134,7 +138,7 @@ impl BlobClient {
             let cause = match channel {
                 None => "the agent has no session".to_owned(),
                 Some(channel) => tokio::select! {
-                    result = timeout(within, send(AttemptBlobsClient::new(channel), request.clone())) => {
+                    result = timeout(within, send(channel, request.clone())) => {
                         match result {
                             Ok(Ok(reply)) => return Ok(reply.into_inner()),
                             Ok(Err(status)) if is_final(&status) => {

@@ -288,17 +288,22 @@ fn executors(nodes: &[NodeView], findings: &mut Vec<Finding>) {
         node.facts.iter().flat_map(|facts| &facts.executors).map(|status| (status, &node.name))
     });
     let degraded = statuses.filter(|(status, _)| !status.ready || !status.missing.is_empty());
-    for ((kind, is_ready_now), nodes) in
-        group_by_key(degraded.map(|(status, node)| ((labels::executor(status.kind()), status.ready), node)))
-    {
+    let by_problem = degraded
+        .map(|(status, node)| ((labels::executor(status.kind()), status.ready), (node, &status.detail)));
+    for ((kind, is_ready_now), nodes) in group_by_key(by_problem) {
         let (check, problem) = if is_ready_now {
             ("weak_isolation", "has reduced isolation")
         } else {
             ("executor_off", "is unavailable")
         };
-        let remedy = format!("run `berth node show {}` to see what is missing", nodes[0]);
+        let (first, detail) = nodes[0];
+        let remedy = if is_ready_now {
+            format!("run `berth node show {first}` to see what is missing")
+        } else {
+            format!("on {first}: {detail}")
+        };
         findings.extend(
-            format_names("node", nodes)
+            format_names("node", nodes.into_iter().map(|(node, _)| node))
                 .map(|nodes| Finding::note(check, format!("`{kind}` {problem} on {nodes}"), remedy)),
         );
     }

@@ -45,7 +45,7 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         RunState::Cancelling => format!("cancelling, requested by {}", run.cancelled_by),
         _ => labels::run_status(run).to_owned(),
     };
-    let mut text = key_values([
+    let fields = [
         ("run", run.id.clone()),
         ("job", format!("{}/{}, version {}", run.tenant, run.job, run.version)),
         ("state", state),
@@ -79,7 +79,8 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         ("took", elapsed(run, now_ms) + if run.retries.is_some() { " since it was retried" } else { "" }),
         ("blocked jobs", run.blocked_jobs.join(", ")),
         ("retried", run.retries.as_ref().map(|retries| retried(retries, now_ms)).unwrap_or_default()),
-    ]);
+    ];
+    let mut text = key_values(fields.into_iter().chain(super::image::fields(&run.images)));
     if run.compacted {
         text.push_str(&format!(
             "\nThis run has been compacted to a summary: {} of {} tasks succeeded.\n",
@@ -94,12 +95,7 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
             }
         }
     }
-    for step in run.steps.iter().filter(|step| !step.warning.is_empty()) {
-        text.push_str(&format!(
-            "\nwarning: {}\n",
-            berth_spec::escape(&format!("`{}` {}", step.name, step.warning))
-        ));
-    }
+    text.push_str(&warnings(&run.steps));
     text.push_str(&super::control::paragraphs(run, now_ms));
     let mut after_lines = true;
     for failed in failed {
@@ -120,6 +116,13 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         text.push_str(&format!("and {more} more: berth run show {id} --tasks=failed\n"));
     }
     text
+}
+
+/// Renders the warnings of steps, each as a paragraph.
+pub(crate) fn warnings<'a>(steps: impl IntoIterator<Item = &'a StepView>) -> String {
+    let steps = steps.into_iter().filter(|step| !step.warning.is_empty());
+    let texts = steps.map(|step| berth_spec::escape(&format!("`{}` {}", step.name, step.warning)));
+    texts.map(|text| format!("\nwarning: {text}\n")).collect()
 }
 
 /// Counts the failures that `allow_failure` tolerated. Empty if there are none.

@@ -47,7 +47,10 @@ pub(crate) fn show(service: &ServiceView, now_ms: u64) -> String {
         ("health", service.health_check.clone()),
     ];
     let mut text = key_values(
-        fields.into_iter().chain(service.warnings.iter().map(|warning| ("warning", warning.clone()))),
+        fields
+            .into_iter()
+            .chain(super::image::fields(&service.images))
+            .chain(service.warnings.iter().map(|warning| ("warning", warning.clone()))),
     );
     let history = &service.history[..service.history.len().min(HISTORY_SHOWN)];
     for (title, instances) in [("INSTANCE", service.instances.as_slice()), ("EARLIER", history)] {

@@ -86,10 +86,18 @@ fn oom_hint(task: &TaskView) -> String {
     format!("  {used}the memory limit is {}; raise `resources.memory`\n", units::bytes(limit))
 }
 
-/// An attempt's node and published ports: `n1 (http 32768)`.
-fn node_with_ports(attempt: &AttemptView) -> String {
-    let ports: Vec<String> = attempt.ports.iter().map(|(name, port)| format!("{name} {port}")).collect();
-    if ports.is_empty() { attempt.node.clone() } else { format!("{} ({})", attempt.node, ports.join(", ")) }
+/// An attempt's node, container runtime and published ports: `n1 (sandbox, http 32768)`.
+fn node_with_details(attempt: &AttemptView) -> String {
+    let mut details: Vec<String> =
+        attempt.ports.iter().map(|(name, port)| format!("{name} {port}")).collect();
+    if !attempt.runtime.is_empty() {
+        details.insert(0, attempt.runtime.clone());
+    }
+    if details.is_empty() {
+        attempt.node.clone()
+    } else {
+        format!("{} ({})", attempt.node, details.join(", "))
+    }
 }
 
 /// The state of a task or, if it has finished, its result.
@@ -129,7 +137,7 @@ pub(crate) fn tasks(tasks: &[TaskView], now_ms: u64) -> String {
             labels::task(&task.name, task.index, &task.value, task.array),
             task_state(task).to_owned(),
             attempt.map_or_else(|| "-".to_owned(), |a| a.number.to_string()),
-            attempt.map_or_else(|| "-".to_owned(), node_with_ports),
+            attempt.map_or_else(|| "-".to_owned(), node_with_details),
             took,
             why.unwrap_or_default(),
         ]);
@@ -139,7 +147,7 @@ pub(crate) fn tasks(tasks: &[TaskView], now_ms: u64) -> String {
                 String::new(),
                 String::new(),
                 earlier.number.to_string(),
-                earlier.node.clone(),
+                node_with_details(earlier),
                 attempt_duration(earlier, now_ms),
                 match earlier.preemption.as_str() {
                     "" => labels::reason(earlier.reason.as_ref()),

@@ -8,6 +8,7 @@ mod envelope;
 pub mod event;
 mod fire;
 mod identity;
+mod image;
 pub mod reply;
 mod report;
 mod service;
@@ -36,6 +37,7 @@ pub use data::{BatchAction, Emit, RepairRequest, ResolvedData, WindowSelector};
 pub use envelope::{Envelope, Origin};
 pub use fire::{Fire, FireDecision, RunInterval};
 pub use identity::{IdentityChange, NodeJoin, ReencryptedValue};
+pub use image::ImageReport;
 pub use report::{AttemptReport, AttemptUpdate, NodeReport, RecoveredAttempt, RecoveredAttempts};
 pub use scale::{ProviderCall, ProviderResponse, Scale};
 pub use service::{HealthReport, ServiceAction, ServiceDecision};
@@ -196,6 +198,8 @@ pub enum Command {
     DecideServices(Vec<ServiceDecision>),
     /// Records the health of attempts. Those that are not live service tasks on the node are ignored.
     RecordHealth(HealthReport),
+    /// Pins the image of a live attempt, unless its run or service has already pinned that name.
+    PinImage(ImageReport),
     /// Changes the sessions or keys of the service of which this live attempt is an instance.
     WriteKv {
         attempt: AttemptHandle,
@@ -384,6 +388,7 @@ canonical!(enum Command {
     171: CommitBlobs(commit),
     172: CollectBlobs,
     173: SetBlobSpace { 1: bytes },
+    200: PinImage(report),
     240: ControlService { 1: tenant, 2: service, 3: action },
     241: DecideServices(decisions),
     242: RecordHealth(report),

@@ -4,14 +4,15 @@
 use std::sync::Arc;
 
 use crate::assignment::{Labels, Launch, Limits, Program};
-use crate::command::Registration;
-use crate::id::{JournalId, RunId};
+use crate::blob::Digest;
+use crate::command::{ImageReport, Registration};
+use crate::id::{AttemptHandle, JournalId, RunId};
 use crate::job_spec::{
     Calendar, Container, ControlFlow, Count, ExecutorKind, FakeProgram, JobSpec, Metadata, OnDisconnect,
     Overlap, Pattern, ProgramSpec, Recurrence, Replicas, Retry, RuntimeOptions, Schedule, ScheduleOwner,
     SecurityOptions, ServiceSpec, TaskSpec, Tenancy, Trigger,
 };
-use crate::model::{DEFAULT_TENANT, ExecutorStatus, NodeFacts};
+use crate::model::{ContainerRuntime, DEFAULT_TENANT, ExecutorStatus, ImageDigest, NodeFacts};
 use crate::time::window::{Grid, Offset, Size};
 use crate::time::{Millis, Timestamp};
 
@@ -203,4 +204,15 @@ pub fn timestamp(text: &str) -> Timestamp {
 /// The UTC offsets of Europe/Berlin in 2026.
 pub fn berlin() -> Vec<Offset> {
     vec![(Timestamp(0), 3600), (timestamp("2026-03-29T01"), 7200), (timestamp("2026-10-25T01"), 3600)]
+}
+
+/// Returns a report that the image `etl` has the digest whose bytes all equal `content`.
+pub fn image_report(attempt: AttemptHandle, content: u8) -> ImageReport {
+    ImageReport {
+        attempt,
+        name: "docker.io/library/etl:latest".to_owned(),
+        digest: ImageDigest { sha256: Digest([content; 32]) },
+        runtime: ContainerRuntime::Sandbox,
+        warning: None,
+    }
 }

@@ -15,7 +15,7 @@ const DOCKER_HUB: &str = "docker.io";
 /// The namespace of Docker Hub's official images.
 const LIBRARY: &str = "library/";
 /// Maximum length of a canonical reference in bytes, which is also the maximum length of a file name.
-const REFERENCE_BYTES_MAX: usize = 255;
+pub const REFERENCE_BYTES_MAX: usize = 255;
 const TAG_BYTES_MAX: usize = 128;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

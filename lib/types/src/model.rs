@@ -37,7 +37,7 @@ pub use control::{ChildStop, ControlAttempt, ControlSubject, Decision};
 pub use identity::{
     CertificateClaims, CertificateSerial, JoinTerms, NodeBinding, NodeCertificate, NodeIdentity,
 };
-pub use image::ContainerRuntime;
+pub use image::{AttemptImage, ContainerRuntime, ImageDigest, ImagePin, ImagePins};
 pub use job::{
     Cursor, EventQueue, Job, LatestJoin, Outcome, OutcomeKind, PastSchedule, Pause, SpecRecord, Stopping,
     Superseded, TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX, TemplateLink, TriggerEvent,

@@ -1,5 +1,6 @@
 //! The `Agents` service: sessions, log streams and other calls from agents.
 
+mod images;
 mod inputs;
 mod locks;
 pub(super) mod masking;
@@ -239,6 +240,14 @@ impl Agents for Api {
         let send = async move { sender.run(&view.state, attempt).await };
         admitted.server.tasks.spawn_until_stop("agent-inputs", OnFailure::Log, send);
         Ok(Response::new(Box::pin(ReceiverStream::new(queue))))
+    }
+
+    async fn pin_image(
+        &self,
+        request: Request<agent::PinImageRequest>,
+    ) -> Result<Response<agent::PinImageReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        images::pin(&admitted, request).await.map(Response::new)
     }
 
     async fn routes(

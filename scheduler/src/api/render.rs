@@ -5,6 +5,7 @@ mod cluster;
 mod control;
 mod event;
 mod explanation;
+mod image;
 mod job;
 mod lineage;
 mod run;

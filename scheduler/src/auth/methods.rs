@@ -155,6 +155,7 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.agent.v1.Agents/Secrets", Action::Serve),
     ("berth.agent.v1.Agents/RecoverAttempts", Action::Serve),
     ("berth.agent.v1.Agents/Routes", Action::Serve),
+    ("berth.agent.v1.Agents/PinImage", Action::Serve),
     ("berth.agent.v1.Agents/RunDirOwners", Action::Serve),
     ("berth.agent.v1.Agents/UnusedRunDirs", Action::Serve),
 ];

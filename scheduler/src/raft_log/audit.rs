@@ -221,6 +221,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::Report(_)
         | Command::DecideServices(_)
         | Command::RecordHealth(_)
+        | Command::PinImage(_)
         | Command::WriteKv { .. }
         | Command::ExpireSessions(_)
         | Command::Fire(_)

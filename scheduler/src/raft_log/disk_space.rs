@@ -71,6 +71,7 @@ impl DiskSpace {
             | Command::ControlService { .. }
             | Command::DecideServices(_)
             | Command::RecordHealth(_)
+            | Command::PinImage(_)
             | Command::WriteKv { .. }
             | Command::ExpireSessions(_)
             | Command::RemoveNode { .. }

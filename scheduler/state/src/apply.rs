@@ -106,6 +106,7 @@ fn dispatch(cx: &mut Change<'_>, command: Command) -> Result<Reply, Rejection> {
         Command::RemoveNode { node, dead: true } => cluster::declare_dead(cx, &node),
         Command::Place(placements) => Ok(runs::place_all(cx, &placements)),
         Command::Report(report) => runs::apply_report(cx, report),
+        Command::PinImage(report) => runs::pin_image(cx, &report),
         Command::Fire(fires) => Ok(triggers::fire_all(cx, fires)),
         Command::SetIntervals(intervals) => Ok(runs::set_intervals(cx, intervals)),
         Command::ResolveConditions(results) => Ok(match recovery::replayed_run(cx.state) {

@@ -8,6 +8,7 @@ pub mod conditions;
 pub mod control;
 mod groups;
 mod history;
+mod images;
 mod index;
 mod invariants;
 pub(crate) mod job;
@@ -51,6 +52,7 @@ pub(crate) use self::control::lifecycle::{
     check_awaited_date, start_control_tasks, time_out_control_task, wake_window_waiters,
 };
 pub(crate) use self::history::RunEnd;
+pub(crate) use self::images::{expire_pins, new_pin, pin_image};
 pub(crate) use self::invariants::{
     check_run_transition, check_runs, cursors_are_monotonic, transitions_are_legal,
 };

@@ -9,6 +9,7 @@ mod attempts;
 mod control;
 pub mod discovery;
 mod health;
+mod images;
 mod invariants;
 mod kept_capacity;
 pub mod kv;
@@ -27,8 +28,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use berth_types::command::reply::Rejection;
+use berth_types::encoding::hash;
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle};
-use berth_types::job_spec::{JobSpec, Leader, Replicas};
+use berth_types::job_spec::{JobSpec, Leader, Replicas, TaskSpec};
 use berth_types::model::{
     NodeState, Release, ReplaceCause, RolloutState, Run, RunState, Service, ServiceInstance, Task, TaskState,
     Timer,
@@ -46,6 +48,7 @@ pub(crate) use self::health::{
     apply_restart_policy, check_health_deadline, close_service_attempt, mark_ready_if_unchecked,
     open_service_attempt, record_health, restart_hold,
 };
+pub(crate) use self::images::{pin_service_image, service_pin};
 pub(crate) use self::invariants::{check_services, disruptions_stay_within_budget};
 pub(crate) use self::kept_capacity::{hand_over_capacity, keep_capacity, use_kept_capacity};
 pub(crate) use self::kv::commands::{end_sessions_of, expire_sessions, release_service_data, write_kv};
@@ -216,16 +219,23 @@ pub(crate) fn is_singleton(spec: &JobSpec) -> bool {
 /// Returns true if two specs have the same release, so that an instance of one can stand in for an instance of the other.
 /// Everything else is a setting of the service, which takes effect without restarts.
 pub fn has_same_task(a: &JobSpec, b: &JobSpec) -> bool {
-    let unpublished = |spec: &JobSpec| {
-        let mut tasks = spec.tasks.clone();
-        let processes = tasks.iter_mut().filter_map(|task| task.service.as_mut());
-        processes.flat_map(|process| &mut Arc::make_mut(process).ports).for_each(|port| port.publish = None);
-        tasks
-    };
     a.upload == b.upload
         && is_singleton(a) == is_singleton(b)
         && (a.tasks == b.tasks
             || (a.published_ports().ne(b.published_ports()) && unpublished(a) == unpublished(b)))
+}
+
+/// Returns a fingerprint that two specs share exactly if [`has_same_task`] holds for them.
+fn release_fingerprint(spec: &JobSpec) -> u128 {
+    hash::fingerprint(&(unpublished(spec), (spec.upload.clone(), is_singleton(spec))))
+}
+
+/// Returns a spec's tasks without their published ports.
+fn unpublished(spec: &JobSpec) -> Vec<TaskSpec> {
+    let mut tasks = spec.tasks.clone();
+    let processes = tasks.iter_mut().filter_map(|task| task.service.as_mut());
+    processes.flat_map(|process| &mut Arc::make_mut(process).ports).for_each(|port| port.publish = None);
+    tasks
 }
 
 /// Returns the spec for going back to an earlier release. A service keeps its current scale and disruption budget.

@@ -12,7 +12,7 @@ use berth_types::command::{
     Placement, Submit,
 };
 use berth_types::fixtures;
-use berth_types::fixtures::{SimpleCalendar, test_node};
+use berth_types::fixtures::{SimpleCalendar, image_report, test_node};
 use berth_types::id::{AttemptHandle, EntryId, NodeHandle, RequestId, RunHandle, StepHandle, TaskHandle};
 use berth_types::job_spec::{JobSpec, Overlap, Schedule};
 use berth_types::model::{AuditEvent, AuditEventKind, RunState};
@@ -243,6 +243,14 @@ impl Cluster {
             failure_source: FailureSource::Task,
             stopped: false,
             progress: None,
+        }
+    }
+
+    /// Sends an [`image_report`], and returns the content of the image that the attempt must run.
+    pub fn pin_image(&mut self, attempt: AttemptHandle, content: u8) -> u8 {
+        match self.execute(Command::PinImage(image_report(attempt, content))) {
+            Reply::ImagePinned(digest) => digest.sha256.0[0],
+            other => panic!("{other:?}"),
         }
     }
 

@@ -15,6 +15,7 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{
     Command, DrainRequest, MarkTask, Origin, RetryRun, Submit, TenantInTree, TenantSpec,
 };
+use berth_types::fixtures::image_report;
 use berth_types::id::{RequestId, RunId};
 use berth_types::job_spec::{Pattern, Recurrence};
 use berth_types::model::RunState;
@@ -340,8 +341,17 @@ impl Simulation {
         }
         let (command, wait) = self.client.next_command(self.now);
         self.submit_request(command, wait);
+        self.report_image();
         let gap = self.client.random.gap(self.client.request_every);
         self.events.schedule(self.now + gap, Event::NextRequest);
+    }
+
+    /// Reports an ever-changing digest for the newest live attempt. Simulated agents have no stager, so the client stands in
+    /// for it. The state's invariants check that each run and each release keeps one digest.
+    fn report_image(&mut self) {
+        let Some(attempt) = self.history.lock().latest().index().live_attempts().max() else { return };
+        let [content, ..] = self.now.to_le_bytes();
+        self.submit_request(Command::PinImage(image_report(attempt, content)), 0);
     }
 
     /// After the faults are healed, raises every limit, admits and undrains every node, and ends any

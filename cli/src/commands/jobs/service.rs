@@ -58,7 +58,7 @@ pub(crate) enum Service {
         /// Number of instances
         replicas: u32,
     },
-    /// Replace all instances, or the one that is named (e.g. web-2), as an update would
+    /// Replace all instances, or the one that is named (e.g. web-2), as an update would; replacing all resolves the image's tag again
     Restart(Change),
     /// Continue an update beyond its canaries, or after a pause
     Promote(Change),
@@ -173,7 +173,14 @@ impl Service {
             }
         };
         let service = Box::pin(wait.wait(session, &client, &before.tenant, &before.name, version)).await?;
-        service.warnings.iter().for_each(|warning| session.output.warn(&berth_spec::escape(warning)));
+        let image_warnings =
+            service.images.iter().map(|image| &image.warning).filter(|text| !text.is_empty());
+        for warning in service.warnings.iter().chain(image_warnings) {
+            session.output.warn(&berth_spec::escape(warning));
+        }
+        for change in crate::view::image::changes(&before.images, &service.images) {
+            session.output.info(&berth_spec::escape(&change));
+        }
         session.output.data(|| view::summary(&service), || json::render(&service))
     }
 }

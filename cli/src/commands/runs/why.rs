@@ -61,6 +61,7 @@ impl Why {
             narrow_to_task(&mut why, selected);
         }
         let steps = run.steps.iter().filter(|step| task.is_none_or(|task| step.name == task));
+        let warnings = view::run::warnings(steps.clone());
         let decided: String = steps
             .clone()
             .filter(|step| step.tolerated || !step.skip_cause.is_empty())
@@ -105,7 +106,7 @@ impl Why {
         };
         let text = || {
             format!(
-                "run {} of {}/{}{state}\n{decided}{job_waits}{disconnected}{}",
+                "run {} of {}/{}{state}\n{decided}{job_waits}{disconnected}{}{warnings}",
                 labels::short_id(&run.id),
                 run.tenant,
                 run.job,

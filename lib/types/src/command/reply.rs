@@ -4,7 +4,7 @@ use crate::command::event::StateEvent;
 use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, NodeEpoch, NodeHandle, NotificationHandle, RunId};
 use crate::kv::KvOutcome;
-use crate::model::CertificateSerial;
+use crate::model::{CertificateSerial, ImageDigest};
 use crate::time::Timestamp;
 
 /// The result of applying a command: its reply and the events that it emitted.
@@ -48,6 +48,8 @@ pub enum Reply {
     Joined { serial: CertificateSerial },
     /// The outcome of a write to a service's sessions or keys.
     Kv(KvOutcome),
+    /// The digest that the attempt must run.
+    ImagePinned(ImageDigest),
 }
 
 canonical!(enum Reply {
@@ -62,6 +64,7 @@ canonical!(enum Reply {
     40: BatchStarted { 1: id },
     42: Emitted { 1: jobs, 2: duplicates },
     79: Joined { 1: serial },
+    200: ImagePinned(digest),
     300: Kv(outcome),
 });
 

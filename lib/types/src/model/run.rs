@@ -41,7 +41,8 @@ pub struct Run {
     pub files: Option<FileLocation>,
     /// The total size of the outputs of the run's tasks.
     pub output_bytes: u32,
-    /// The sum of [`crate::model::Outputs::memory`] over the run's tasks, plus the memory of its control attempts.
+    /// The sum of [`crate::model::Outputs::memory`] over the run's tasks, plus the memory of its control attempts and
+    /// of its image records.
     pub output_memory: u64,
     /// Explicit parameter values. `None` if all parameters use their defaults.
     pub params: Option<Arc<Values>>,

@@ -44,12 +44,7 @@ impl InputSender {
     }
 
     async fn send_all(&self, inputs: Inputs<'_>) -> Result<(), Status> {
-        let mut loaded = LoadedValues::new();
-        for at in inputs.values_to_load().map_err(refuse)? {
-            let page = self.read_page(at.page).await?;
-            let value = page.split_terminator('\n').nth(at.line).ok_or_else(|| invalid_page(at.page))?;
-            loaded.insert(at, value.to_owned());
-        }
+        let loaded = load_values(&self.blobs, self.tenant, inputs).await?;
         let launch = inputs.launch(&loaded).map_err(refuse)?;
         for (position, file) in (0..).zip(&launch.files) {
             let FileSource::Output { directory } = file.source else { continue };
@@ -85,7 +80,7 @@ impl InputSender {
                 add(&mut text, value);
             }
             for page in segment.pages {
-                let page = self.read_page(page.digest).await?;
+                let page = read_page(&self.blobs, self.tenant, page.digest).await?;
                 for value in page.split_terminator('\n') {
                     add(&mut text, value);
                 }
@@ -130,19 +125,34 @@ impl InputSender {
         Err(error)
     }
 
-    async fn read_page(&self, digest: Digest) -> Result<String, Status> {
-        let file = self.blobs.open_verified((self.tenant, digest)).await.map_err(cannot_open)?;
-        let bytes = read(&file, OutputPage::BYTES_MAX + 1).await?;
-        String::from_utf8(bytes)
-            .ok()
-            .filter(|page| page.len() <= OutputPage::BYTES_MAX)
-            .ok_or_else(|| invalid_page(digest))
-    }
-
     async fn send(&self, part: Part) -> Result<(), Status> {
         let sent = self.parts.send_timeout(Ok(InputPart { part: Some(part) }), SEND_TIMEOUT).await;
         sent.map_err(|_| Status::cancelled("the agent is not reading"))
     }
+}
+
+/// Reads the values of large lists that an attempt's templates use.
+pub(super) async fn load_values(
+    blobs: &BlobStore,
+    tenant: TenantHandle,
+    inputs: Inputs<'_>,
+) -> Result<LoadedValues, Status> {
+    let mut loaded = LoadedValues::new();
+    for at in inputs.values_to_load().map_err(refuse)? {
+        let page = read_page(blobs, tenant, at.page).await?;
+        let value = page.split_terminator('\n').nth(at.line).ok_or_else(|| invalid_page(at.page))?;
+        loaded.insert(at, value.to_owned());
+    }
+    Ok(loaded)
+}
+
+async fn read_page(blobs: &BlobStore, tenant: TenantHandle, digest: Digest) -> Result<String, Status> {
+    let file = blobs.open_verified((tenant, digest)).await.map_err(cannot_open)?;
+    let bytes = read(&file, OutputPage::BYTES_MAX + 1).await?;
+    String::from_utf8(bytes)
+        .ok()
+        .filter(|page| page.len() <= OutputPage::BYTES_MAX)
+        .ok_or_else(|| invalid_page(digest))
 }
 
 fn cannot_open(error: Error) -> Status {

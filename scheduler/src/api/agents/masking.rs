@@ -127,6 +127,11 @@ impl<'a> Masks<'a> {
         progress.metrics = metrics.map(|(name, value)| (mask.text(&name), mask.text(&value))).collect();
     }
 
+    /// Masks a text that a node has sent about an attempt.
+    pub(super) fn mask_text(&mut self, attempt: AttemptHandle, text: &str) -> String {
+        self.of_attempt(attempt).text(text)
+    }
+
     /// Masks the result of an attempt that the state lost in a restore, with the secrets of its job.
     pub(super) fn mask_recovered(&mut self, labels: &Labels, update: &mut AttemptUpdate) {
         mask_update(update, &self.of_job(labels));

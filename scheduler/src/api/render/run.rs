@@ -9,6 +9,7 @@ use berth_types::name::pluralize;
 use berth_types::reason::{EndReason, SkipReason};
 
 use super::control;
+use super::image::{RESTRICTIONS, has_failed_restricted, image};
 use super::task::disconnection;
 use crate::api::runs::list::FoundRun;
 
@@ -106,8 +107,10 @@ fn last_note<'a>(state: &'a State, step: &Step) -> Option<&'a str> {
 pub(in crate::api) fn run_with_steps(state: &State, handle: RunHandle) -> v1::RunView {
     let record = state.run(handle);
     let steps = state.task_steps(record).map(|listed| step(state, record.step(listed.position))).collect();
+    let pins = state.tables().run_images().get(&handle).into_iter().flat_map(|pins| pins.iter());
     v1::RunView {
         steps,
+        images: pins.map(|(name, pin)| image(name, pin)).collect(),
         approvals: control::approvals(state, handle),
         child_runs: control::child_runs(state, handle),
         blocked_jobs: blocked_jobs(state, handle),
@@ -217,8 +220,19 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
             at_ms: mark.at.0,
         }),
         note: last_note(state, step).filter(|_| step.is_ended()).unwrap_or_default().to_owned(),
-        warning: left_behind(state, step).unwrap_or_default(),
+        warning: restrictions(state, step).or_else(|| left_behind(state, step)).unwrap_or_default(),
     }
+}
+
+/// Explains the restrictions under which one of a step's containers has failed.
+fn restrictions(state: &State, step: &Step) -> Option<String> {
+    if step.failed + step.backoff == 0 || state.tables().run_images().get(&step.run).is_none() {
+        return None;
+    }
+
+    let mut attempts = (0..step.opened.min(FAILURE_SCAN_MAX))
+        .filter_map(|index| state.tables().tasks().get(step.task(index))?.latest_attempt());
+    attempts.any(|attempt| has_failed_restricted(state, attempt)).then(|| RESTRICTIONS.to_owned())
 }
 
 /// Describes the files that a finished step's tasks have left in their copies of the project.

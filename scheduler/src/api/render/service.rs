@@ -16,6 +16,7 @@ use berth_types::name::pluralize;
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 
+use super::image::{RESTRICTIONS, digest_and_runtime, has_failed_restricted, image};
 use super::run::instance_name;
 use super::task::node_name;
 use crate::raft_log::admission;
@@ -126,9 +127,32 @@ impl<'a> ServiceSnapshot<'a> {
                 .map(|status| unfinished_instance(state, status))
                 .collect(),
             history,
+            images: self.images(),
             warnings: self.warnings(),
             ..self.summary(awaited_version)
         }
+    }
+
+    /// Renders the images of the current version, with the runtimes of the instances that use them.
+    fn images(&self) -> Vec<v1::ImageView> {
+        let mut pins = self.state.service_images(self.job).cloned().unwrap_or_default();
+        for instance in &self.status.instances {
+            let Some(used) = self.state.tables().run_images().get(&instance.run) else { continue };
+            for (name, own) in used.iter() {
+                if let Some(pin) = pins.get_mut(name).filter(|pin| pin.digest == own.digest) {
+                    pin.runtimes.extend(&own.runtimes);
+                }
+            }
+        }
+        pins.iter().map(|(name, pin)| image(name, pin)).collect()
+    }
+
+    /// Explains the restrictions under which an instance that is not ready has failed.
+    fn restrictions(&self) -> Option<String> {
+        let unready = self.status.instances.iter().filter(|instance| !instance.is_ready());
+        let mut attempts = unready.flat_map(|instance| self.state.instance_attempts(instance.run));
+        let has_failed = attempts.any(|(attempt, _)| has_failed_restricted(self.state, attempt));
+        has_failed.then(|| format!("a failed instance {RESTRICTIONS}"))
     }
 
     fn leader(&self) -> Option<v1::ServiceLeaderView> {
@@ -332,9 +356,10 @@ impl<'a> ServiceSnapshot<'a> {
             && !image.to_string().contains('@')
         {
             warnings.push(format!(
-                "pushing a new image as `{image}` does not update the service; apply a new tag or a digest"
+                "pushing a new image as `{image}` does not update the service; {restart} resolves the tag again"
             ));
         }
+        warnings.extend(self.restrictions());
         let lost = self
             .status
             .instances
@@ -355,7 +380,11 @@ impl<'a> ServiceSnapshot<'a> {
 fn instance(state: &State, handle: RunHandle) -> v1::ServiceInstanceView {
     let run = state.run(handle);
     let attempts = || state.instance_attempts(handle).map(|(_, attempt)| attempt);
+    let latest = state.instance_attempts(handle).next().map(|(attempt, _)| attempt);
+    let (image_digest, runtime) = digest_and_runtime(state, latest);
     v1::ServiceInstanceView {
+        image_digest,
+        runtime,
         name: instance_name(&state.job(run.job).name, run.cause),
         index: run.cause.instance_index().unwrap_or_default(),
         run: run.id.to_string(),

@@ -11,6 +11,7 @@ use berth_types::reason::EndReason;
 use berth_types::resources::MEMORY;
 
 use super::control;
+use super::image::digest_and_runtime;
 
 /// Renders a task with its attempts. Returns `None` if the step has no such task.
 pub(in crate::api) fn task(
@@ -116,6 +117,7 @@ fn attempts(state: &State, step: &Step, index: u32) -> Vec<v1::AttemptView> {
         view.ports = ports.into_iter().flat_map(|ports| ports.iter()).map(port).collect();
         let preemption = next.and_then(|handle| state.tables().preemptions().get(&handle));
         view.preemption = preemption.map(|record| record.cause.description().to_owned()).unwrap_or_default();
+        (view.image_digest, view.runtime) = digest_and_runtime(state, next);
         views.push(view);
         next = attempt.previous.get();
     }
@@ -128,7 +130,10 @@ fn attempts(state: &State, step: &Step, index: u32) -> Vec<v1::AttemptView> {
 /// Renders the only attempt of a compacted task. The compacted record does not include the placement time.
 fn first_attempt(state: &State, run: &Run, done: &DoneTask) -> v1::AttemptView {
     let (started, ended) = done.time_range(run);
+    let (image_digest, runtime) = digest_and_runtime(state, Some(done.attempt));
     v1::AttemptView {
+        image_digest,
+        runtime,
         number: 1,
         node: node_name(state, done.node),
         state: v1::AttemptState::Ended.into(),

@@ -3,6 +3,7 @@
 mod control;
 mod details;
 mod flow;
+mod images;
 mod shares;
 mod templates;
 
@@ -18,6 +19,7 @@ use berth_types::reason::{EndReason, SkipReason};
 use self::control::control_tasks_can_progress;
 use self::details::{compacted_tasks, detail_counters_match};
 use self::flow::{awaits_items, blocked_tasks_have_causes, only_allowed_failures_are_tolerated};
+use self::images::attempts_run_pinned_images;
 use self::shares::{
     only_borrowers_are_preempted, only_waiting_tasks_keep_capacity, usage_grows_only_within_limits,
 };
@@ -381,6 +383,7 @@ pub(crate) fn check_runs(state: &State) -> Check {
     outdated_instances_are_revisited(state)?;
     only_waiting_tasks_keep_capacity(state)?;
     usages_belong_to_attempts(state)?;
+    attempts_run_pinned_images(state)?;
     compacting_runs_are_unindexed(state)
 }
 

@@ -12,6 +12,7 @@ use berth_types::time::Timestamp;
 
 use super::control::lifecycle::end_control_task;
 use super::history::ATTEMPT_BYTES;
+use super::images::discard_attempt_image;
 use super::retention::delete_attempt;
 use super::run::spend_on_steps;
 use super::run::step::{close_step, unblock_downstream};
@@ -74,6 +75,7 @@ pub(crate) fn raise_retry_count(cx: &mut Change<'_>, run: RunHandle, count: u32)
 /// Deletes an old attempt of a task whose run continues.
 pub(crate) fn discard_attempt(cx: &mut Change<'_>, attempt: AttemptHandle) {
     let step = cx.state.task(cx.state.attempt(attempt).task).step;
+    discard_attempt_image(cx, cx.state.step(step).run, attempt);
     delete_attempt(cx, attempt);
     tables::steps::update(cx.state, step, |step| step.attempts -= 1);
     cx.state.index.refund(cx.state.tenant_of_step(cx.state.step(step)), ATTEMPT_BYTES);

@@ -108,6 +108,7 @@ pub(crate) fn compact_run(cx: &mut Change<'_>, handle: RunHandle) {
             return;
         }
     }
+    tables::run_images::remove(cx.state, &handle);
     tables::runs::remove(cx.state, handle);
     release_spec(cx.state, run.spec);
     purge_deleted_job(cx, run.job);
@@ -123,8 +124,9 @@ fn remove_step(cx: &mut Change<'_>, run: RunHandle, handle: StepHandle) -> bool 
         let task = cx.state.step(handle).task(last);
         let record = tables::tasks::remove(cx.state, task);
         if record.is_none() {
-            tables::done_tasks::remove(cx.state, task)
+            let done = tables::done_tasks::remove(cx.state, task)
                 .expect("every task without a full record has a compact one");
+            tables::attempt_images::remove(cx.state, &done.attempt);
         }
         let mut attempt = record.and_then(|task| task.latest_attempt());
         while let Some(handle) = attempt {
@@ -144,6 +146,7 @@ fn remove_step(cx: &mut Change<'_>, run: RunHandle, handle: StepHandle) -> bool 
 pub(super) fn delete_attempt(cx: &mut Change<'_>, handle: AttemptHandle) -> Option<AttemptHandle> {
     cx.spend_on_reads(4);
     tables::usages::remove(cx.state, &handle);
+    tables::attempt_images::remove(cx.state, &handle);
     tables::progress::remove(cx.state, &handle);
     tables::preemptions::remove(cx.state, &handle);
     tables::attempts::remove(cx.state, handle)?.previous.get()

@@ -30,6 +30,7 @@ use self::plan::{DirAction, Plan, StepAction};
 use super::admission::admit::{admit, start_run};
 use super::groups::limiting_exit;
 use super::history::RunEnd;
+use super::images::expire_pins;
 use super::outcomes::record::{is_outcome, record_run};
 use super::results::has_rejection;
 use super::retention::recount_details;
@@ -59,8 +60,15 @@ pub(crate) fn retry_run(cx: &mut Change<'_>, retry: &RetryRun) -> Result<Reply, 
             what: "its data declaration has changed".into(),
         });
     }
+    let run = cx.state.run(handle);
+    if retry.current && run.state == RunState::Active && cx.state.tables.run_images().get(&handle).is_some() {
+        return Err(plan::reject(run, "it cannot resolve its images again before it has finished"));
+    }
     if let Some(scope) = retry.repair {
         hooks::repair_after(cx, handle, scope)?;
+    }
+    if retry.current {
+        tables::run_images::update(cx.state, &handle, expire_pins);
     }
     restart_run(cx, handle, &plan, false);
     Ok(Reply::Done)

@@ -7,10 +7,10 @@ use berth_types::id::{
     TenantHandle,
 };
 use berth_types::model::{
-    Attempt, AttemptState, BlockedOn, ControlAttempt, ControlSubject, DoneTask, FileLocation, Job,
-    JobVersion, Outcome, Outputs, Preemption, Progress, PublishedPort, RequestClass, Reservation, Run,
-    RunState, RunSummary, RunWait, Semaphore, SpecRecord, Step, StepState, Task, TaskState, TenantDay, Usage,
-    Volume, Window,
+    Attempt, AttemptImage, AttemptState, BlockedOn, ControlAttempt, ControlSubject, DoneTask, FileLocation,
+    ImagePins, Job, JobVersion, Outcome, Outputs, Preemption, Progress, PublishedPort, RequestClass,
+    Reservation, Run, RunState, RunSummary, RunWait, Semaphore, SpecRecord, Step, StepState, Task, TaskState,
+    TenantDay, Usage, Volume, Window,
 };
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
@@ -151,6 +151,10 @@ tables! {
         index pub(crate) parent_tasks: OrdMap<RunId, TaskHandle> =
             |&task, attempt| attempt.child().filter(|_| attempt.ended.is_none()).map(|child| (child, task));
     },
+    /// The digests of the images that each run has used. They count toward [`Run::output_memory`].
+    200: run_images: ColdTable<RunHandle, Arc<ImagePins>>,
+    /// The image of each container attempt, also once its task has been compacted. It is charged in the same way.
+    201: attempt_images: ColdTable<AttemptHandle, AttemptImage>,
 
     joins {
         /// Downstream jobs, keyed by upstream job name.

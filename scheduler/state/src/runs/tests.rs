@@ -4,6 +4,7 @@ mod admission;
 mod arrays;
 pub(crate) mod control;
 mod flow;
+mod images;
 pub(crate) mod job_control;
 mod jobs;
 mod params;

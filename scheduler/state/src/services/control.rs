@@ -10,6 +10,7 @@ use berth_types::job_spec::{JobSpec, Replicas};
 use berth_types::model::{ReplaceCause, RolloutState, Run, RunState, Service};
 
 use super::discovery::reserve_addresses;
+use super::images::expire_images;
 use super::reconcile::{update_instance_record, update_service};
 use super::rollout::submit_again;
 use super::survey::Survey;
@@ -42,6 +43,10 @@ pub(crate) fn control_service(
         ServiceAction::Restart { index } => {
             if index.is_some_and(|index| runs_of_index(cx.state, job, index).next().is_none()) {
                 return Err(reject("it has no instance with that index; `berth service show` lists them"));
+            }
+            // A single instance keeps the digest, because it would otherwise differ from the others.
+            if index.is_none() {
+                expire_images(cx, job);
             }
             request_restart(cx, job, ReplaceCause::Restart, |run| {
                 index.is_none() || run.cause.instance_index() == index

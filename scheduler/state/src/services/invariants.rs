@@ -13,8 +13,8 @@ use self::kv::{
 };
 use super::survey::Survey;
 use super::{
-    is_singleton, leader_lock_holder, predecessor, replacement, runs_of_index, slot_of, successor,
-    task_of_instance,
+    is_singleton, leader_lock_holder, predecessor, replacement, runs_of_index, service_pin, slot_of,
+    successor, task_of_instance,
 };
 use crate::State;
 use crate::store::{Check, ensure};
@@ -47,6 +47,25 @@ fn records_match(state: &State) -> Check {
     ensure("exactly the live attempts of service tasks have a health record", matches, || {
         format!("{attempts:?}")
     })
+}
+
+/// Checks that an instance runs the digest of its release, unless a restart is about to replace it.
+fn instances_share_their_images(state: &State) -> Check {
+    for (&(job, _), pins) in state.tables.release_images().iter() {
+        ensure("the images of a release belong to a service", state.service(job).is_some(), || {
+            format!("{pins:?}")
+        })?;
+    }
+
+    let staying = state.tables.service_instances().iter().filter(|(_, instance)| instance.restart.is_none());
+    for (&(_, run), _) in staying {
+        let Some(pins) = state.tables.run_images().get(&run) else { continue };
+        for (name, own) in pins.iter() {
+            let matches = service_pin(state, run, name).is_some_and(|shared| shared.digest == own.digest);
+            ensure("an instance runs the digest of its release", matches, || format!("{run:?} {own:?}"))?;
+        }
+    }
+    Ok(())
 }
 
 /// Checks that an index has at most one instance and one successor, which run together only if both allow it.
@@ -153,6 +172,7 @@ fn max_parallel(state: &State, job: JobHandle) -> usize {
 pub(crate) fn check_services(state: &State) -> Check {
     records_match(state)?;
     indexes_are_unique(state)?;
+    instances_share_their_images(state)?;
     idle_services_are_reconciled(state)?;
     key_spaces_match_their_records(state)?;
     locks_have_sessions(state)?;

@@ -16,6 +16,7 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::attempts::last_exit;
 use super::discovery::{release_addresses, reserve_addresses};
+use super::images::remove_images;
 use super::kept_capacity::keep_capacity;
 use super::kv::commands::release_service_data;
 use super::replacement::Action;
@@ -367,6 +368,7 @@ pub(crate) fn remove_service(cx: &mut Change<'_>, job: JobHandle) {
     }
     set_service_timer(cx, job, None);
     release_addresses(cx.state, job);
+    remove_images(cx, job);
     cx.state.index.refund_stable_spec(&cx.state.tables, job);
     if let Some(stable) = tables::services::remove(cx.state, &job).and_then(|service| service.stable) {
         runs::release_spec(cx.state, stable.spec);

@@ -21,6 +21,7 @@ use berth_types::model::{
 use super::attempts::last_exit;
 use super::control::set_replicas;
 use super::discovery::reserve_addresses;
+use super::images::trim_images;
 use super::kv::commands::inherit_service_data;
 use super::reconcile::{recover_index_order, update_leader, update_service};
 use super::survey::Survey;
@@ -84,6 +85,7 @@ pub(crate) fn begin_rollout(cx: &mut Change<'_>, job: JobHandle, before: Option<
             service.recycled = now;
         }
     });
+    trim_images(cx, job, before);
     update_leader(cx, job);
 }
 

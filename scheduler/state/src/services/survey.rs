@@ -36,7 +36,7 @@ const AGE_JITTER_DIVISOR: u64 = 10;
 const READS_PER_INSTANCE: usize = 16;
 const READS_PER_NODE: usize = 8;
 /// Comparing this many bytes of two specs costs about as much as reading a record.
-const SPEC_BYTES_PER_READ: u64 = 1024;
+pub(super) const SPEC_BYTES_PER_READ: u64 = 1024;
 
 /// A service at one point in time.
 pub(crate) struct Survey {

@@ -1,14 +1,15 @@
 //! The tables that only `services` writes, with the indexes and charges that follow from their records.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle, SessionId, StepHandle, TenantHandle};
 use berth_types::kv::{KeySpace, KvEntry, Session};
-use berth_types::model::{AttemptHealth, Service, ServiceInstance};
+use berth_types::model::{AttemptHealth, ImagePins, Service, ServiceInstance};
 use imbl::OrdSet;
 
 use super::discovery::names_in;
-use crate::store::{ColdTable, HEALTH_BYTES, INSTANCE_BYTES, SERVICE_BYTES, tables};
+use crate::store::{ColdTable, HEALTH_BYTES, INSTANCE_BYTES, Memory, SERVICE_BYTES, tables};
 
 tables! {
     owner: services;
@@ -31,6 +32,10 @@ tables! {
     242: health: ColdTable<AttemptHandle, AttemptHealth> {
         charge memory =
             |&attempt, _, state| Some((state.tenant_of_step(state.step_of_attempt(attempt)), HEALTH_BYTES));
+    },
+    /// The digests of the images of each service, by the fingerprint of a release.
+    243: release_images: ColdTable<(JobHandle, u128), Arc<ImagePins>> {
+        charge memory = |&(job, _), pins, state| Some((state.job(job).tenant, pins.memory()));
     },
     /// The blocks of virtual IP addresses of each service, by its name.
     270: address_blocks: ColdTable<(TenantHandle, String), Vec<u16>> {

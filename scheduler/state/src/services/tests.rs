@@ -3,6 +3,7 @@
 mod commands;
 mod discovery;
 mod failures;
+mod images;
 mod kv;
 mod leader;
 mod maintenance;
@@ -129,6 +130,11 @@ impl World {
 
     fn set_ready(&mut self, attempt: AttemptHandle, ready: bool) {
         self.report(attempt, HealthStatus { ready, ..HealthStatus::default() });
+    }
+
+    /// Reports an image for each live attempt, and returns the contents that they must run.
+    fn pin_images(&mut self, content: u8) -> Vec<u8> {
+        self.attempts().into_iter().map(|attempt| self.cluster.pin_image(attempt, content)).collect()
     }
 
     fn run_for(&mut self, seconds: u64) {

@@ -2,6 +2,7 @@ import { api, request } from "../api.js";
 import { Action } from "../components/action.js";
 import { Card, Empty, Heading, Loaded, Properties, SegmentedControl } from "../components/basics.js";
 import { Graph } from "../components/graph.js";
+import { Images } from "../components/images.js";
 import { LineageLink } from "../components/lineage.js";
 import { JobName, RunDuration, RunId, TaskCounts } from "../components/runs.js";
 import { Timeline } from "../components/timeline.js";
@@ -28,6 +29,7 @@ export function Run({ parts, query }) {
       ${!run.instance && html`<${Actions} run=${run} />`}
     <//>
     <${Properties} of=${properties(run)} />
+    <${Images} images=${run.images} />
     ${
       run.steps.length
         ? html`<${Details} run=${run} query=${query} />`

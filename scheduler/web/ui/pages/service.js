@@ -2,6 +2,7 @@
 
 import { api, path } from "../api.js";
 import { Card, Heading, Loaded, Message, Properties, State, Tabs, Time } from "../components/basics.js";
+import { Images } from "../components/images.js";
 import { About } from "../components/labels.js";
 import { Table } from "../components/table.js";
 import { PeriodFilter, UsageHistory } from "../components/usage-charts.js";
@@ -98,6 +99,7 @@ const Instances = ({ service, parts, query }) => html`
     <${Table} label="Instances" columns=${instanceColumns(service)} items=${service.instances}
       empty=${service.status === "stopped" ? "Run `berth service apply` to start the service again." : "No instances."} />
   <//>
+  <${Images} images=${service.images} />
   <${Card} title="Usage" tools=${html`<${PeriodFilter} value=${query.period} />`}>
     <${UsageHistory} parts=${parts} period=${query.period} />
   <//>`;

@@ -137,7 +137,7 @@ pub(crate) struct Retry {
     /// as `check[de]`, other failed tasks are not retried
     #[arg(long, value_name = "TASK")]
     from: Vec<String>,
-    /// Use the job's current spec instead of the run's
+    /// Use the job's current spec instead of the run's, and resolve the tags of its images again
     #[arg(long)]
     current: bool,
     /// On success, also rerun downstream jobs and rebuild data derived from the run's output

@@ -8,7 +8,7 @@ use berth_types::command::{
     AttemptReport, AttemptUpdate, Command, Delivery, DeliveryResult, DrainRequest, Fire, FireDecision,
     MarkTask, NodeReport, PauseRequest, Placement, Registration, RetentionUpdate, RetryRun, TenantSpec,
 };
-use berth_types::fixtures::{test_job, test_node, test_task};
+use berth_types::fixtures::{image_report, test_job, test_node, test_task};
 use berth_types::id::{
     AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, NotificationHandle, RequestId, RunHandle,
     TaskHandle,
@@ -51,6 +51,7 @@ pub(crate) enum Step {
     TestChannel,
     Place(Vec<(u16, u8)>),
     Report { attempt: u16, what: u8, stale: bool, ahead: u8 },
+    PinImage { attempt: u8, content: u8 },
     Fire { job: u8, behind: u64, skip: bool },
     Advance,
     ResolveConditions,
@@ -90,6 +91,7 @@ pub(crate) fn step() -> impl Strategy<Value = Step> {
         8 => (any::<u16>(), any::<u8>(), prop::bool::weighted(0.1), prop_oneof![8 => Just(1u8), 2 => 0u8..4])
             .prop_map(|(attempt, what, stale, ahead)| Step::Report { attempt, what, stale, ahead }),
         2 => (0u8..8, 0u64..3, any::<bool>()).prop_map(|(job, behind, skip)| Step::Fire { job, behind, skip }),
+        3 => (any::<u8>(), 0u8..3).prop_map(|(attempt, content)| Step::PinImage { attempt, content }),
         3 => Just(Step::Advance),
         2 => Just(Step::ResolveConditions),
         1 => (0u64..200_000).prop_map(Step::ResetClock),
@@ -288,6 +290,12 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
             return send_report(cluster, report(cluster, *attempt, *what, *stale, *ahead)?);
         }
         Step::Fire { job, behind, skip } => Command::Fire(vec![make_fire(cluster, *job, *behind, *skip)?]),
+        Step::PinImage { attempt, content } => {
+            let attempts: Vec<_> =
+                cluster.state.tables().attempts().iter().map(|(handle, _)| handle).collect();
+            let attempt = *attempts.get(usize::from(*attempt) % attempts.len().max(1))?;
+            Command::PinImage(image_report(attempt, *content))
+        }
         Step::Advance => Command::Advance,
         Step::ResolveConditions => Command::ResolveConditions(cluster.evaluate_conditions()),
         Step::Control(step) => control::command(cluster, step)?,

@@ -22,6 +22,7 @@ use super::budget::Budget;
 use super::syntax::Syntax;
 use super::{DateFormatter, Error, TEXT_BYTES_MAX};
 use crate::runs::affinity::volume_names;
+use crate::runs::images::pinned_digest;
 use crate::runs::outputs::{LoadedValues, PageLine};
 use crate::runs::run::stop::outcome_of;
 use crate::{State, hooks};
@@ -170,10 +171,15 @@ impl<'a> LaunchContext<'a> {
             env.push((name.to_owned(), value(self)?));
         }
         env.append(&mut launch.env);
+        if let Program::Container { image, .. } = &launch.program {
+            launch.image_digest =
+                pinned_digest(self.state, self.step.run, image).map(|digest| digest.to_string());
+        }
         Ok(Launch { env, ..launch })
     }
 
-    /// Builds the launch spec except for [`IDENTITY_ENV`]. It fails exactly when [`LaunchContext::launch`] does.
+    /// Builds the launch spec except for [`IDENTITY_ENV`] and the image's digest. It fails exactly when
+    /// [`LaunchContext::launch`] does.
     pub(super) fn launch_without_identity(&self) -> Result<Launch, Error> {
         let spec = self.spec;
         self.charge_in_advance()?;

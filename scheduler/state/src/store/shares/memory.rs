@@ -5,8 +5,8 @@
 use berth_types::command::RecoveredAttempt;
 use berth_types::encoding::stored::footprint;
 use berth_types::model::{
-    AuditRecord, ControlAttempt, ControlSubject, Dataset, DatasetRevision, Interval, Job, JobVersion,
-    Materialization, NodeFacts, Outcome, Secret, Semaphore, SpecRecord, TriggerEvent,
+    AuditRecord, ControlAttempt, ControlSubject, Dataset, DatasetRevision, ImagePins, Interval, Job,
+    JobVersion, Materialization, NodeFacts, Outcome, Secret, Semaphore, SpecRecord, TriggerEvent,
 };
 use berth_types::time::business::BusinessCalendar;
 
@@ -39,6 +39,13 @@ impl Memory for JobVersion {
 impl Memory for BusinessCalendar {
     fn memory(&self) -> u64 {
         512 + 16 * self.holidays().len() as u64
+    }
+}
+
+impl Memory for ImagePins {
+    fn memory(&self) -> u64 {
+        let texts = self.iter().map(|(name, pin)| name.len() + pin.warning.as_ref().map_or(0, String::len));
+        1536 + texts.map(|bytes| 320 + bytes as u64).sum::<u64>()
     }
 }
 

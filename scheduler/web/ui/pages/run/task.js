@@ -2,6 +2,7 @@
 
 import { api } from "../../api.js";
 import { Bar, Card, Empty, Loaded, Message, Tabs } from "../../components/basics.js";
+import { Digest } from "../../components/images.js";
 import { Log } from "../../components/log.js";
 import { bytes, duration, isControlTask, number, taskName } from "../../format.js";
 import { useLive } from "../../live/hooks.js";
@@ -38,6 +39,7 @@ export function Task({ run, selected, query }) {
   const step = run.steps.find(({ name }) => name === selected.task);
   const choose = (event) => navigate(withQuery({ ...selected, attempt: event.target.value, at: "" }));
   const tools = html`
+    ${attempt?.runtime && html`<span class="dim"><${Digest} digest=${attempt.image_digest} /> (${attempt.runtime})</span>`}
     ${memory > 0 && html`<span class="dim">Peak memory ${bytes(memory)}</span>`}
     ${
       attempts.length > 1 &&

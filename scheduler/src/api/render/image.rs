@@ -1,0 +1,45 @@
+//! Renders pinned images, and explains failures on a restricted engine.
+
+use berth_proto::v1;
+use berth_state::State;
+use berth_types::id::AttemptHandle;
+use berth_types::model::{AttemptState, ContainerRuntime, ImagePin};
+use berth_types::reason::EndReason;
+
+/// Follows the name of a task or an instance that has failed on [`ContainerRuntime::RestrictedEngine`].
+pub(super) const RESTRICTIONS: &str = "ran with restrictions, because its node cannot run it in the sandbox: it had an \
+    unprivileged user in place of the image's, another HOME and no capabilities. To lift them, run the agent as root on \
+    Linux 5.19 or later, or name the tenant in `docker_engine` in the node's policy, which amounts to root on the node";
+
+pub(super) fn image(name: &str, pin: &ImagePin) -> v1::ImageView {
+    v1::ImageView {
+        name: name.to_owned(),
+        digest: pin.digest.to_string(),
+        previous_digest: pin.previous.map(|digest| digest.to_string()).unwrap_or_default(),
+        warning: pin.warning.clone().unwrap_or_default(),
+        runtimes: pin.runtimes.iter().map(|runtime| runtime.as_str().to_owned()).collect(),
+    }
+}
+
+/// Returns the digest and the runtime of an attempt. Both are empty if it has no image.
+pub(super) fn digest_and_runtime(state: &State, attempt: Option<AttemptHandle>) -> (String, String) {
+    let image = attempt.and_then(|attempt| state.tables().attempt_images().get(&attempt));
+    image.map(|image| (image.digest.to_string(), image.runtime.as_str().to_owned())).unwrap_or_default()
+}
+
+/// Returns true if an attempt has failed in a way that the restrictions of its runtime can cause.
+pub(super) fn has_failed_restricted(state: &State, attempt: AttemptHandle) -> bool {
+    let runtime = state.tables().attempt_images().get(&attempt).map(|image| image.runtime);
+    if runtime != Some(ContainerRuntime::RestrictedEngine) {
+        return false;
+    }
+
+    let AttemptState::Ended { reason, .. } = &state.attempt(attempt).state else { return false };
+    matches!(
+        reason,
+        EndReason::FailedExit(_)
+            | EndReason::FailedSignal(_)
+            | EndReason::StartFailed(_)
+            | EndReason::PostconditionFailed(_)
+    )
+}
