@@ -28,6 +28,7 @@ pub use berth_types::model::Isolation;
 pub use berth_types::model::PublishedPort;
 
 pub(crate) mod exit;
+pub(crate) mod function;
 
 /// An attempt to start. Its directory exists and its assignment is on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]

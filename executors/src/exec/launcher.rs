@@ -22,7 +22,7 @@ use super::{Host, endpoint, python};
 use crate::cgroups::{self, CgroupLimits, Cgroups};
 use crate::container::ports;
 use crate::devices;
-use crate::executor::{self, Kind, Launch, exit};
+use crate::executor::{self, Kind, Launch, exit, function};
 use crate::images::store::UnpackedImage;
 use crate::secrets::SecretError;
 use container::ContainerPlan;
@@ -166,6 +166,7 @@ impl Launcher {
         // description, which the shim inherits, so it is held until the shim exits.
         let mut file = create_spec_file(launch)?;
         file.lock().map_err(Error::LaunchSpec)?;
+        function::expect_result(launch, &spec.command).map_err(Error::Write)?;
         launch.reserve_host_ports(self.host.config.registry.as_deref()).map_err(Error::Refused)?;
         endpoint::attach(&self.host, launch, &mut spec).map_err(Error::Network)?;
         if let Some(container) = container {

@@ -3,19 +3,16 @@
 use std::io::{self, Read};
 use std::path::Path;
 
+use berth_shim::clock;
 use berth_shim::fence::FENCED_FILE;
 use berth_shim::record::fsync;
 use berth_shim::record::{self, EXIT_FILE, ExitRecord, Outcome, Record};
-use berth_shim::{TASK_DIR, clock};
 use berth_types::model::{OUTPUT_BYTES_MAX, Progress, RemoteJobState};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Timestamp;
 
-use crate::executor::AttemptResult;
+use crate::executor::{AttemptResult, function};
 
-/// Exists next to the output of a task that has not done its work, whatever its exit code. The Python runtime creates
-/// it first and deletes it last, because a function can end its process with `os._exit(0)`.
-const UNFINISHED_FILE: &str = "unfinished";
 /// Starts the output of `berth-transfer` if it cannot execute the program that it wraps. The rest says why.
 const NOT_STARTED: &[u8] = b"berth-not-started=";
 const CAUSE_BYTES_MAX: usize = 300;
@@ -57,8 +54,9 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         }
         Vec::new()
     });
-    if reason.is_success() && dir.join(TASK_DIR).join(UNFINISHED_FILE).symlink_metadata().is_ok() {
-        let cause = "the process exited before its function returned, so it has no result";
+    if reason.is_success()
+        && let Some(cause) = function::failure(dir, &output)
+    {
         reason = EndReason::PostconditionFailed(cause.into());
     } else if matches!(reason, EndReason::FailedExit(_))
         && let Some(cause) = output.strip_prefix(NOT_STARTED)
