@@ -368,7 +368,9 @@ impl Registry for ServiceNetwork {
         let name = &launch.name;
         let scope = Scope::of(launch);
         let address = if let TaskNetwork::Private(address) = endpoint.network { Some(address) } else { None };
-        let hosts = address.map(|_| lock(&self.hosts).acquire(name, &scope, HostsFile::Shared)).transpose();
+        let hosts = address
+            .map(|address| lock(&self.hosts).acquire(name, &scope, HostsFile::Shared(address)))
+            .transpose();
         let virtual_ip = launch.instance_name().map(|name| name.virtual_ip);
         let instance_dir = (virtual_ip.is_some() && scope.run.is_none()).then(|| launch.dir.clone());
         let task = Task {

@@ -14,12 +14,12 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use berth_shim::DEFAULT_PATH;
 use berth_shim::process::Pidfd;
@@ -33,6 +33,7 @@ use namespaces::{delete, inside, names};
 use netlink::Link;
 pub(crate) use routing::isolate_bridge_ports;
 
+mod dns;
 mod firewall;
 mod namespaces;
 mod netlink;
@@ -65,8 +66,7 @@ pub(crate) struct Networks {
     /// Held by the thread that is creating a batch of namespaces. Launcher threads and the self-test wait on it.
     creation_lock: Mutex<()>,
     state: Mutex<State>,
-    /// Cached result of [`name_servers`], with its timestamp.
-    name_servers: Mutex<(Instant, Option<PathBuf>)>,
+    name_servers: Mutex<dns::NameServers>,
 }
 
 #[derive(Debug, Default)]
@@ -121,7 +121,7 @@ impl Networks {
         let prefix = prefix(owner);
         let inherited = pooled_names(&prefix);
         let state = State { inherited, ..State::default() };
-        let name_servers = Mutex::new((Instant::now(), name_servers()));
+        let name_servers = Mutex::new(dns::NameServers::new(&prefix));
         Ok(Networks {
             prefix,
             firewall,
@@ -131,13 +131,9 @@ impl Networks {
         })
     }
 
-    /// Like [`name_servers`], but cached for up to a second.
+    /// Returns the file that tasks should see as `/etc/resolv.conf`, or `None` for the host's. A namespace must be in use.
     pub(crate) fn name_servers(&self) -> Option<PathBuf> {
-        let mut last = self.name_servers.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.0.elapsed() >= Duration::from_secs(1) {
-            *last = (Instant::now(), name_servers());
-        }
-        last.1.clone()
+        self.name_servers.lock().unwrap_or_else(PoisonError::into_inner).resolv_conf(&self.firewall)
     }
 
     /// Allocates a namespace to a tenant's attempt that runs as `user`, and returns its path.
@@ -234,8 +230,14 @@ impl Networks {
         let unused: Vec<String> =
             state.inherited.iter().filter(|name| !taken.contains(name)).cloned().collect();
         state.inherited.clear();
+        let has_tasks = !state.used.is_empty();
         drop(state);
         delete_later(unused);
+
+        // This restarts the DNS relay, if the running tasks depend on it.
+        if has_tasks {
+            self.name_servers();
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -254,19 +256,22 @@ pub fn remove(owner: &str) {
 /// Removes the namespaces of an agent's `exec` tasks.
 pub(crate) fn remove_pool(owner: &str) {
     delete(&pooled_names(&prefix(owner)));
+    let _ = fs::remove_file(dns::relay_conf(&prefix(owner)));
 }
 
-/// Returns an alternative `resolv.conf` for tasks if the host's file lists a DNS server on a loopback
-/// address, which tasks cannot reach.
-fn name_servers() -> Option<PathBuf> {
-    const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
-    const UPSTREAM_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
-    let text = fs::read_to_string(HOST_RESOLV_CONF).ok()?;
-    let local = text
-        .lines()
-        .filter_map(|line| line.strip_prefix("nameserver"))
-        .any(|address| address.trim().parse::<IpAddr>().is_ok_and(|address| address.is_loopback()));
-    Some(PathBuf::from(UPSTREAM_RESOLV_CONF)).filter(|path| local && path.exists())
+pub(crate) fn node_hostname() -> String {
+    let text = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    text.split_whitespace().next().unwrap_or("localhost").to_owned()
+}
+
+/// Returns the hostname of the task with this address, such as `node1-task-7`. It includes the node's, because programs
+/// use hostnames to tell their peers apart.
+pub fn task_hostname(address: Ipv4Addr) -> String {
+    let node = node_hostname();
+    let label = node.split('.').next().unwrap_or_default();
+    let number = address.to_bits() & RANGE.hostmask().to_bits();
+    // A label has at most 63 bytes (RFC 1035, section 2.3.4).
+    format!("{label:.52}-task-{number}")
 }
 
 fn prefix(owner: &str) -> String {
@@ -431,7 +436,7 @@ pub(crate) fn unreachable_networks() -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, UdpSocket};
+    use std::net::{TcpListener, TcpStream, UdpSocket};
     use std::os::fd::AsRawFd;
     use std::time::{Duration, Instant};
 
@@ -605,6 +610,54 @@ mod tests {
             "a namespace lost in a reboot is not reused"
         );
         remove(&owner);
+    }
+
+    #[test]
+    fn tasks_reach_a_name_server_on_the_loopback_interface_and_no_other_port() {
+        if !berth_test_support::require_root() {
+            return;
+        }
+        on_new_host(|| {
+            fs::write("/run/resolv.conf", "search example.com\nnameserver 127.0.0.1\n").unwrap();
+            // The host's file can be a link into the `/run` that this test has replaced.
+            if let Ok(target) = fs::read_link("/etc/resolv.conf").map(|target| Path::new("/etc").join(target))
+                && !target.exists()
+            {
+                fs::create_dir_all(target.parent().unwrap()).unwrap();
+                File::create(target).unwrap();
+            }
+            mount(Some("/run/resolv.conf"), "/etc/resolv.conf", None::<&str>, MsFlags::MS_BIND, None::<&str>)
+                .unwrap();
+            let udp_server = UdpSocket::bind("127.0.0.1:53").unwrap();
+            let tcp_server = TcpListener::bind("127.0.0.1:53").unwrap();
+            let _other = TcpListener::bind("127.0.0.1:54").unwrap();
+
+            let networks = Networks::new("test", Firewall::new("test", Vec::new(), Vec::new())).unwrap();
+            let task = networks.acquire("a.1", "t", 70_001, None).unwrap();
+            let text = fs::read_to_string(networks.name_servers().unwrap()).unwrap();
+            assert_eq!(text, "search example.com\nnameserver 169.254.1.1\n");
+
+            let client = inside(&task, || UdpSocket::bind("0.0.0.0:0")).unwrap();
+            for socket in [&client, &udp_server] {
+                socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+            }
+            let mut message = [0; 5];
+            client.connect((GATEWAY, 53)).unwrap();
+            client.send(b"query").unwrap();
+            let (_, sender) = udp_server.recv_from(&mut message).unwrap();
+            assert!(sender.ip().is_loopback() && message == *b"query");
+            udp_server.send_to(b"reply", sender).unwrap();
+            client.recv(&mut message).unwrap();
+            assert_eq!(message, *b"reply");
+
+            let stream = inside(&task, || TcpStream::connect((GATEWAY, 53))).unwrap();
+            tcp_server.accept().unwrap().0.write_all(b"reply").unwrap();
+            assert_eq!(io::read_to_string(stream).unwrap(), "reply");
+
+            for address in [GATEWAY, Ipv4Addr::LOCALHOST] {
+                inside(&task, || TcpStream::connect((address, 54))).unwrap_err();
+            }
+        });
     }
 
     #[test]

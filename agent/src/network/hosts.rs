@@ -6,10 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use berth_executors::networks::task_hostname;
 use berth_types::assignment::VirtualIp;
 use nix::fcntl::OFlag;
 
@@ -29,8 +31,9 @@ const NAMES_PER_UPDATE_MAX: usize = 20_000;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum HostsFile<'a> {
-    /// The agent's file for all `exec` tasks in a scope, which also has the host's entries.
-    Shared,
+    /// The agent's file for all `exec` tasks in a scope, which also has the host's entries. It gets an entry for the
+    /// hostname of the task with this address.
+    Shared(Ipv4Addr),
     /// The engine's file for one container, which keeps the engine's entries.
     Container(&'a Path),
 }
@@ -42,6 +45,9 @@ pub(super) struct HostsFiles {
     host_entries: String,
     routes: Option<Arc<Routes>>,
     files: BTreeMap<PathBuf, Scope>,
+    /// The lines for the hostnames of the tasks that have used each shared file. They stay while the file is in use, because
+    /// later tasks reuse the addresses.
+    task_entries: BTreeMap<PathBuf, BTreeSet<String>>,
     /// The file of each attempt, by attempt name.
     users: BTreeMap<String, PathBuf>,
     /// The files that must be written again.
@@ -55,6 +61,7 @@ impl HostsFiles {
             host_entries: host_entries().unwrap_or_default(),
             routes: None,
             files: BTreeMap::new(),
+            task_entries: BTreeMap::new(),
             users: BTreeMap::new(),
             outdated: BTreeSet::new(),
         }
@@ -69,9 +76,16 @@ impl HostsFiles {
     ) -> Result<PathBuf, String> {
         let path = match (file, scope.run) {
             (HostsFile::Container(path), _) => path.to_owned(),
-            (HostsFile::Shared, None) => self.dir.join(&scope.tenant),
-            (HostsFile::Shared, Some(run)) => self.dir.join(format!("{}.{run:x}", scope.tenant)),
+            (HostsFile::Shared(_), None) => self.dir.join(&scope.tenant),
+            (HostsFile::Shared(_), Some(run)) => self.dir.join(format!("{}.{run:x}", scope.tenant)),
         };
+        if let HostsFile::Shared(address) = file {
+            let entry = format!("{address}\t{}\n", task_hostname(address));
+            if self.task_entries.entry(path.clone()).or_default().insert(entry) {
+                self.outdated.insert(path.clone());
+            }
+        }
+
         if !self.files.contains_key(&path) || self.outdated.contains(&path) {
             self.write(&path, scope)?;
             self.outdated.remove(&path);
@@ -103,6 +117,7 @@ impl HostsFiles {
             }
         }
         self.files.retain(|path, _| used.contains(path));
+        self.task_entries.retain(|path, _| used.contains(path));
         if let Some(changed) = host_entries().filter(|entries| *entries != self.host_entries) {
             self.host_entries = changed;
             self.outdated.extend(self.files.keys().cloned());
@@ -150,16 +165,20 @@ impl HostsFiles {
             let names = self.routes.as_ref().map(|routes| routes.names(scope));
             let name_bytes = BYTES_PER_NAME * names.as_ref().map_or(0, Names::len);
             let old = read(&file, if is_shared { BYTES_MAX } else { CONTAINER_BYTES_MAX + name_bytes })?;
-            let names = match names {
-                Some(names) => names,
+
+            let base = if is_shared { &self.host_entries } else { &old };
+            let mut lines = match &names {
+                Some(names) => entries(base, names),
                 // Keep the names from the previous agent process while the servers are unreachable.
-                None if old.contains('\n') => return Ok(0),
-                None => Names::new(),
+                None if old.contains('\n') => old.split_inclusive('\n').map(str::to_owned).collect(),
+                None => entries(base, &Names::new()),
             };
-            let new = arrange(&old, &entries(if is_shared { &self.host_entries } else { &old }, &names));
+            lines.extend(self.task_entries.get(path).into_iter().flatten().cloned());
+
+            let new = arrange(&old, &lines);
             file.write_all_at(new.as_bytes(), 0)?;
             file.set_len(new.len() as u64)?;
-            Ok(names.len())
+            Ok(names.as_ref().map_or(0, Names::len))
         };
         match write() {
             Ok(names) => Ok(Some(names)),
@@ -228,6 +247,24 @@ mod tests {
         names.iter().map(|name| ((*name).to_owned(), VirtualIp { host: 16 }.address())).collect()
     }
 
+    fn shared(number: u8) -> HostsFile<'static> {
+        HostsFile::Shared(Ipv4Addr::new(198, 18, 0, number))
+    }
+
+    #[test]
+    fn each_task_has_one_entry_with_or_without_routes() {
+        let dir = tempfile::tempdir().unwrap();
+        let scope = Scope { tenant: "acme".into(), run: None };
+        // Each round stands for a new agent process.
+        for routes in [None, None, Some(Arc::default())] {
+            let mut files = HostsFiles::new(dir.path());
+            files.update(routes).unwrap();
+            files.acquire("a", &scope, shared(1)).unwrap();
+            let text = fs::read_to_string(files.acquire("b", &scope, shared(2)).unwrap()).unwrap();
+            assert_eq!(["-task-1\n", "-task-2\n"].map(|name| text.matches(name).count()), [1, 1], "{text}");
+        }
+    }
+
     #[test]
     fn services_replace_other_entries_for_their_names() {
         let base = "127.0.0.1 localhost # db\n10.0.0.1 DB db.example\n10.0.0.2 db\n198.19.0.32\tdeleted\n";
@@ -257,7 +294,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut files = HostsFiles::new(dir.path());
         let scope = Scope { tenant: "evil".into(), run: None };
-        let path = files.acquire("a", &scope, HostsFile::Shared).unwrap();
+        let path = files.acquire("a", &scope, shared(1)).unwrap();
         let mut holder = Command::new("python3");
         holder.args(["-c", HOLD_LEASE]).arg(&path).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut holder = holder.spawn().unwrap();
@@ -274,7 +311,7 @@ mod tests {
         let scopes = [("evil", Some(1)), ("evil", Some(2)), ("good", None)];
         let paths = scopes.map(|(tenant, run)| {
             let scope = Scope { tenant: tenant.into(), run };
-            files.acquire(&format!("{tenant}{run:?}"), &scope, HostsFile::Shared).unwrap()
+            files.acquire(&format!("{tenant}{run:?}"), &scope, shared(1)).unwrap()
         });
         let route = |tenant: &str, names| {
             let instance_ips = vec![VirtualIp { host: 16 }.address().to_bits(); names];

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use berth_shim::record::LaunchSpec;
+use berth_shim::record::{LaunchSpec, SandboxSpec};
 use berth_types::job_spec::Network;
 
 use super::Host;
@@ -11,7 +11,7 @@ use crate::discovery::{Endpoint, TaskNetwork};
 use crate::executor::Launch;
 use crate::networks;
 
-/// Registers a task that is about to start, and adds its ports and its hosts file to `spec`.
+/// Registers a task that is about to start, and adds its ports, its hostname and its hosts file to `spec`.
 pub(super) fn attach(host: &Host, launch: &Launch, spec: &mut LaunchSpec) -> Result<(), String> {
     let shares_ports =
         host.isolation.networks.is_none() && launch.params.runtime.network != Some(Network::Host);
@@ -27,7 +27,27 @@ pub(super) fn attach(host: &Host, launch: &Launch, spec: &mut LaunchSpec) -> Res
             sandbox.hosts = hosts;
         }
     }
+    if let Some(sandbox) = &mut spec.sandbox {
+        sandbox.hostname = Some(hostname(launch, sandbox));
+    }
     Ok(())
+}
+
+/// Returns a name that resolves to an address to which the task can bind.
+fn hostname(launch: &Launch, sandbox: &SandboxSpec) -> String {
+    if sandbox.no_network {
+        return "localhost".to_owned();
+    }
+    let Some(address) = sandbox.network.as_deref().and_then(networks::address_of) else {
+        return networks::node_hostname();
+    };
+
+    match launch.instance_name() {
+        Some(name) => name.hostname.clone(),
+        None if sandbox.hosts.is_some() => networks::task_hostname(address),
+        // The task sees the node's hosts file, which has no name for it.
+        None => "localhost".to_owned(),
+    }
 }
 
 /// Restores the namespaces and registrations of the attempts that a previous agent process started.

@@ -15,9 +15,10 @@ use std::time::{Duration, Instant};
 use berth_types::assignment::VirtualIp;
 use ipnet::Ipv4Net;
 
+use super::dns::RelayPorts;
 use super::ruleset::Position::{First, Last};
 use super::ruleset::{Installed, Ruleset};
-use super::{CONTAINER_BRIDGE, RANGE, VETH_PREFIX, interface_prefix, lock, prefix, routing};
+use super::{CONTAINER_BRIDGE, GATEWAY, RANGE, VETH_PREFIX, interface_prefix, lock, prefix, routing};
 use crate::policy::{DEFAULT_PORTS, Grant, granted};
 
 /// Matches all host interfaces that lead to tasks.
@@ -68,6 +69,7 @@ struct State {
     blocked: BTreeSet<SocketAddr>,
     /// The proxy's port. While it is unknown, the rules of the previous agent process stay.
     redirect_port: Option<u16>,
+    dns_relay: Option<RelayPorts>,
     /// The time until which tasks can start without another check.
     valid_until: Option<Instant>,
     has_warned_of_ipv6: bool,
@@ -143,6 +145,13 @@ impl Firewall {
         if state.is_required && has_changed { self.reconcile_ipv4(&mut state, false) } else { Ok(()) }
     }
 
+    /// Sends the DNS queries that the agent's tasks address to their gateway to its relay.
+    pub(super) fn redirect_dns(&self, ports: RelayPorts) -> Result<(), String> {
+        let mut state = self.state();
+        let has_changed = state.dns_relay.replace(ports) != Some(ports);
+        if state.is_required && has_changed { self.reconcile_ipv4(&mut state, false) } else { Ok(()) }
+    }
+
     /// Reverses [`Firewall::redirect`].
     pub fn remove_redirect(&self) {
         let mut state = self.state();
@@ -188,7 +197,7 @@ impl Firewall {
         state.valid_until = None;
         let wanted = |installed: &Installed| {
             let redirect = state.redirect_port.map(|port| self.proxy_rules(port));
-            [host_rules(installed), self.agent_rules(&state.blocked)].into_iter().chain(redirect).collect()
+            [host_rules(installed), self.agent_rules(state)].into_iter().chain(redirect).collect()
         };
         let installed = replace_if_different("iptables", wanted, is_forced)?;
         state.valid_until = Some(started + CHECK_VALIDITY_MIN.max(started.elapsed() * CHECK_VALIDITY_FACTOR));
@@ -208,9 +217,9 @@ impl Firewall {
     }
 
     /// Returns the rules that follow from this agent's settings.
-    fn agent_rules(&self, blocked: &BTreeSet<SocketAddr>) -> Ruleset {
+    fn agent_rules(&self, state: &State) -> Ruleset {
         let mut rules = Ruleset::new(agent_tag(&self.owner));
-        for address in blocked.iter().filter(|address| address.is_ipv4() && address.port() > 0) {
+        for address in state.blocked.iter().filter(|address| address.is_ipv4() && address.port() > 0) {
             // A service on a loopback address may also listen on the host's other addresses, so block them all.
             let is_local = address.ip().is_loopback() || address.ip().is_unspecified();
             let to = if is_local {
@@ -226,6 +235,18 @@ impl Firewall {
             let selector = format!("-i {} -p tcp --dport {first}:{last} ", self.interfaces());
             let selector = if tenants.is_all() { "" } else { &selector };
             rules.add("filter", CHAIN, First, &format!("{selector}-d {address} -j RETURN"));
+        }
+        for (protocol, port) in
+            state.dns_relay.iter().flat_map(|ports| [("udp", ports.udp), ("tcp", ports.tcp)])
+        {
+            let matching = format!("-i {} -p {protocol} -d {GATEWAY}", self.interfaces());
+            rules.add(
+                "nat",
+                "PREROUTING",
+                First,
+                &format!("{matching} --dport 53 -j DNAT --to-destination {GATEWAY}:{port}"),
+            );
+            rules.add("filter", CHAIN, First, &format!("{matching} --dport {port} -j ACCEPT"));
         }
         rules
     }

@@ -2,6 +2,7 @@
 
 mod disk_quota;
 mod fair_shares;
+mod hostnames;
 mod huge_pages;
 mod lifecycle;
 mod pools;

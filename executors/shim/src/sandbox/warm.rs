@@ -85,11 +85,10 @@ impl LaunchSpec {
         let obstacles = [
             (sandbox.container.is_some(), "the task runs an image"),
             (!is_unprivileged, "the task has devices or `security` settings"),
-            // Secrets, volumes and a hostname must not remain in the shim or the warm sandbox after the task exits.
+            // Secrets and volumes must not remain in the shim or the warm sandbox after the task exits.
             // `preload` accepts that the shim outlives a task's secrets.
             (self.secrets.is_some() && self.preload.is_none(), "the task has secrets"),
             (!sandbox.volumes.is_empty(), "the task has volumes"),
-            (sandbox.hostname.is_some(), "the task is an instance of a service"),
             // In a warm sandbox, the shim is blocked until the task calls exec, so it could not serve requests
             // during a download.
             (self.files.iter().any(FileSpec::is_download), "the task downloads files"),
@@ -116,7 +115,7 @@ impl SandboxKey {
             .chain(&network)
             .chain(&sandbox.hosts);
         Some(SandboxKey {
-            sandbox: SandboxSpec { network: network.clone(), ..sandbox.clone() },
+            sandbox: SandboxSpec { network: network.clone(), hostname: None, ..sandbox.clone() },
             preload: spec.preload.clone(),
             run_dir: spec.run_dir.clone(),
             inodes: paths
@@ -157,7 +156,7 @@ impl WarmSandbox {
         });
         drop(ready_writer);
         let init = Pidfd::of_child(init.ok()?).ok()?;
-        // Tasks cannot change the hostname, so they can share a UTS namespace.
+        // The hostname is set before each task starts, so consecutive tasks can share a UTS namespace.
         let ipc = unshare(CloneFlags::CLONE_NEWUTS).ok().and_then(|()| IpcNamespace::enter_new());
         let warm = WarmSandbox {
             init,

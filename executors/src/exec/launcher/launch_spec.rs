@@ -95,7 +95,7 @@ impl Launcher {
                 .and(self.host.isolation.networks.as_ref())
                 .and_then(Networks::name_servers),
             hosts: None,
-            hostname: network.as_ref().and(launch.instance_name()).map(|name| name.hostname.clone()),
+            hostname: None,
             network,
             volumes,
             root: config.root_dir.clone(),
