@@ -5,21 +5,8 @@ kind: Job
 name: site
 tasks:
   - name: serve
-    container:
-      image: berth-example-nginx
-      command: [sh, -c, "exec nginx -p $HOME -c nginx.conf"]
-      ports: { http: 8080 }
-      tmpfs: [/var/lib/nginx, /var/log/nginx]
+    container: { image: berth-example-nginx, ports: { http: 80 } }
     files:
-      index.html: "This is run ${run.id}.\n"
-      nginx.conf: |
-        daemon off;
-        pid /tmp/nginx.pid;
-        error_log stderr;
-        events {}
-        http {
-          access_log off;
-          server { listen 8080; root .; }
-        }
+      /var/www/html/index.html: "This is run ${run.id}.\n"
     resources: { cpu: 200m, memory: 64Mi }
     timeout: 1h

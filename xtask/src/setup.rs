@@ -212,7 +212,9 @@ impl Environment {
     fn provide_docker(&mut self) -> Result<()> {
         let mut programs = vec![
             ("busybox", "busybox-static"),
+            ("curl", "curl"),
             ("docker-registry", "docker-registry"),
+            ("setcap", "libcap2-bin"),
             ("ip", "iproute2"),
             ("iptables", "iptables"),
         ];

@@ -5,6 +5,7 @@
 
 pub(crate) mod array;
 pub(crate) mod cluster;
+pub(crate) mod container;
 pub(crate) mod fires;
 pub(crate) mod footprint;
 pub(crate) mod group;

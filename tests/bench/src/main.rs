@@ -10,6 +10,7 @@
 //!   log        Raft proposals through three member processes, compared with the disk's fsync rate
 //!   launch     1,000 `/bin/true` jobs on a local cluster, compared with a plain spawn loop
 //!   array      an array of 5,000 `/bin/true` tasks, compared with that loop and other sandboxes; shim memory
+//!   container  one task from a cached image, compared with `docker run`
 //!   group      a mapped group over 1,000 items, compared with the same tasks as plain arrays
 //!   python     a chain of 40 Python functions, compared with starting the interpreter 40 times
 //!   cluster    5,000 agents and 1,100,000 tasks: leader CPU time, memory, and latency under a backlog
@@ -47,7 +48,7 @@ type Benchmark = fn(Size, &mut Report) -> Result<()>;
 /// This benchmark takes too long to be part of `all`.
 const SOAK: (&str, Benchmark) = ("soak", end_to_end::soak::run);
 
-const BENCHMARKS: [(&str, Benchmark); 16] = [
+const BENCHMARKS: [(&str, Benchmark); 17] = [
     ("state", in_process::state::run),
     ("time", in_process::schedules::run),
     ("placement", in_process::placement::run),
@@ -56,6 +57,7 @@ const BENCHMARKS: [(&str, Benchmark); 16] = [
     ("log", components::raft_log::run),
     ("launch", end_to_end::launch::run),
     ("array", end_to_end::array::run),
+    ("container", end_to_end::container::run),
     ("group", end_to_end::group::run),
     ("python", end_to_end::python::run),
     ("cluster", end_to_end::large_cluster::run),

@@ -1,4 +1,5 @@
-//! Jobs that run in a real Docker engine.
+//! Jobs that run images, in the sandbox and in a real Docker engine.
 
 pub(crate) mod containers;
 mod example_images;
+mod images;

@@ -314,8 +314,12 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "docker",
-        about: "the Docker executor against a real engine",
-        steps: &[tests("docker", 3, &[Docker], "docker", &[]).exclusive()],
+        about: "containers in the sandbox and on a real engine, compared with `docker run`",
+        steps: &[
+            tests("docker", 3, &[Docker], "docker", &[]).exclusive(),
+            tests("kinds of images", 2, &[Docker, Nginx, Postgres], "cluster", &["docker::images::"])
+                .exclusive(),
+        ],
     },
     Suite {
         name: "upgrade",

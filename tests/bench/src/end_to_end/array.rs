@@ -143,7 +143,7 @@ fn command_rate(directory: &Path, line: &str) -> Result<f64> {
     Ok(done? / started.elapsed().as_secs_f64())
 }
 
-fn run_once(directory: &Path, line: &str) -> Result<()> {
+pub(super) fn run_once(directory: &Path, line: &str) -> Result<()> {
     let mut words = line.split(' ');
     let mut command = Command::new(words.next().unwrap_or_default());
     command

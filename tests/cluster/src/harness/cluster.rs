@@ -65,6 +65,8 @@ pub(crate) struct Agent {
     pub(crate) own_disk: bool,
     /// The `berth` binary to use the next time the agent starts.
     pub(crate) program: PathBuf,
+    /// Extra environment variables for the next time the agent starts.
+    pub(crate) env: Vec<(&'static str, String)>,
     pub(crate) daemon: Option<Daemon>,
 }
 
@@ -274,6 +276,7 @@ impl Cluster {
             docker: None,
             join: None,
             own_disk: false,
+            env: Vec::new(),
             program: programs::program("berth"),
             daemon: None,
         });
@@ -303,7 +306,7 @@ impl Cluster {
             command.env("BERTH_AGENT_EXECUTORS", "exec,container").env("BERTH_AGENT_DOCKER_SOCKET", socket);
             command.env("BERTH_POLICY_IMAGES", r#"[{ name = "berth-*" }]"#);
         }
-        command.envs(self.daemon_env.iter().copied());
+        command.envs(self.daemon_env.iter().copied()).envs(agent.env.iter().cloned());
         agent.daemon = Some(Daemon::start(&format!("agent {}", agent.name), &mut command, &log)?);
         Ok(())
     }
