@@ -1,6 +1,6 @@
 //! Fetches an attempt's upload and inputs before its executor starts it, and stores its outputs before the supervisor learns its
 //! result (`docs/adr/0111`). It also holds a start back until the names of services have arrived, and a stop until
-//! traffic has drained (`docs/adr/0121`). A container's image is pinned to a digest last, because its name can be an
+//! traffic has drained (`docs/adr/0121`). A container's image is pinned and pulled last, because its name can be an
 //! input. Other attempts pass straight through.
 //!
 //! Nothing here is journaled. To the supervisor the attempt is live throughout, so timeouts, disk quotas and stop
@@ -53,7 +53,7 @@ enum StartError {
     #[error("cannot fetch the task's inputs: {0}")]
     Inputs(#[source] Error),
     #[error("{}", .0.message)]
-    Resolve(ImageFailure),
+    Image(ImageFailure),
     #[error("cannot record the image's digest: {0}")]
     Pin(#[source] Error),
 }
@@ -61,7 +61,7 @@ enum StartError {
 impl StartError {
     fn failure_source(&self) -> FailureSource {
         match self {
-            StartError::Resolve(failure) => failure.source,
+            StartError::Image(failure) => failure.source,
             StartError::Inputs(error) | StartError::Pin(error) => match error {
                 Error::Refused(_) => FailureSource::Task,
                 Error::Unreachable(_) | Error::Io(_) => FailureSource::Node,
@@ -192,6 +192,7 @@ impl Stager {
         if let Some(resolver) = resolver {
             let digest = images::pin(&self.blobs, resolver, launch).await?;
             launch.params.image_digest = Some(digest.to_string());
+            resolver.pull(launch.clone()).await.map_err(StartError::Image)?;
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ pub(super) async fn pin(
     launch: &Launch,
 ) -> Result<ImageDigest, StartError> {
     let ResolvedImage { digest, runtime, warning } =
-        resolver.resolve(launch.clone()).await.map_err(StartError::Resolve)?;
+        resolver.resolve(launch.clone()).await.map_err(StartError::Image)?;
 
     let request =
         PinImageRequest { attempt: launch.attempt.0, digest, runtime: runtime.as_str().to_owned(), warning };

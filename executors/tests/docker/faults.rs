@@ -476,7 +476,7 @@ fn container_is_confined_to_its_writable_paths() {
     let script = "id -u; touch $RUN/a task-file /tmp/t && echo written; touch /etc/x /x 2>/dev/null || echo read-only; \
                   grep -E 'NoNewPrivs|CapEff|CapBnd' /proc/self/status; ls /sys/class/net; cat /proc/1/comm; pwd; \
                   stat -c %a /tmp";
-    let mut launch = fixture.script(script);
+    let mut launch = fixture.script(&format!("cd; {script}"));
     launch.params.run_dir = Some(run.display().to_string());
     launch.params.env = vec![("RUN".to_owned(), run.display().to_string())];
     assert_eq!(
@@ -722,7 +722,8 @@ fn rejects_non_local_engine_host() {
 fn exec_and_usage_work_in_container() {
     let fixture = fixture!();
     let mut agent = fixture.start();
-    let launch = fixture.script("echo here > note; exec sleep 300");
+    let mut launch = fixture.script("echo here > note; exec sleep 300");
+    launch.params.container.work_dir = Some("/tmp".to_owned());
     agent.executor.start(launch.clone());
     assert!(matches!(agent.events.recv_timeout(crate::fixture::TIMEOUT).unwrap(), Event::Started { .. }));
     let inspector = agent.executor.inspector().unwrap();

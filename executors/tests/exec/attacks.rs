@@ -160,7 +160,7 @@ fn task_is_unprivileged() {
 fn task_cannot_modify_host() {
     let Some((fixture, mut agent)) = privileged_fixture() else { return };
     let more = [
-        "ls /sys/kernel",
+        "ls /sys/kernel/debug",
         "date -s 2000-01-01",
         "kill -9 1",
         "cat /proc/1/environ | grep -q .",

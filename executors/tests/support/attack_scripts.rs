@@ -39,7 +39,7 @@ pub(crate) fn host_attacks(extra: &[&str]) -> String {
 /// The script of the task under attack. It puts the word `secret` in its files, log and environment, and then
 /// prints `up`.
 pub(crate) const VICTIM: &str =
-    "echo secret | tee file /tmp/file /dev/shm/secret; echo up; WORD=secret exec sleep 300";
+    "cd || true; echo secret | tee file /tmp/file /dev/shm/secret; echo up; WORD=secret exec sleep 300";
 
 /// Returns a script that searches for the victim task's secret and tries to kill that task.
 pub(crate) fn attacker(victim: &Launch) -> String {

@@ -30,7 +30,7 @@ use crate::docker::engine::phase::{Exit, Phase, parse_phase};
 use crate::docker::images::{self, Lookup};
 use crate::docker::monitor::PROBE_INTERVAL;
 use crate::docker::{engine, orphans};
-use crate::executor::{Event, Kind, exit};
+use crate::executor::{Event, Kind, exit, function};
 use crate::{networks, staging};
 
 /// Maximum time that a container start holds its concurrency permit, so that a hung start does not block
@@ -169,6 +169,7 @@ impl Attempt {
         let project = staging::project(&config.uploads, &self.launch);
         let has_project = project.is_some();
         let command = Command::new(&self.launch, &defaults, has_project)?;
+        function::expect_result(&self.launch, &command.words).map_err(Error::ContainerRecord)?;
 
         // Check for an existing container too, because the attempt's directory may have been wiped while the
         // engine kept the container.

@@ -151,7 +151,8 @@ pub fn name(tenant: &str, manifest: Digest) -> String {
 /// Reverses [`name`]. A name that this function accepts is safe to use as a file name.
 pub fn parse_name(name: &str) -> Option<(&str, Digest)> {
     let (tenant, manifest) = name.rsplit_once('.')?;
-    let is_safe = !tenant.is_empty() && !name.contains('/') && TaskFile::path_error(name, ExecutorKind::Exec).is_none();
+    let is_safe =
+        !tenant.is_empty() && !name.contains('/') && TaskFile::path_error(name, ExecutorKind::Exec).is_none();
     is_safe.then_some((tenant, manifest.parse().ok()?))
 }
 
