@@ -457,6 +457,8 @@ fn names_in(dir: &Path) -> impl Iterator<Item = String> {
 
 #[cfg(test)]
 mod tests {
+    use berth_shim::image::{LAYER_DIR, LayerInfo};
+
     use super::*;
 
     #[test]
@@ -490,6 +492,41 @@ mod tests {
         let mut left: Vec<String> = names_in(&venvs).collect();
         left.sort();
         assert_eq!(left, ["a.recent", "c.used"]);
+    }
+
+    #[test]
+    fn unused_layers_are_evicted_by_age_and_then_by_size() {
+        let home = tempfile::tempdir().unwrap();
+        let layers = home.path().join(LAYERS);
+        let hour = Duration::from_secs(3600);
+        // The sizes are so large that the host's free space makes no difference.
+        let info = LayerInfo { bytes: 1 << 40, ..LayerInfo::default() };
+        let create = |name: &str, hours: u32| {
+            let layer = layers.join(name).join(LAYER_DIR);
+            fs::create_dir_all(&layer).unwrap();
+            fs::write(layer.join("info.json"), serde_json::to_vec(&info).unwrap()).unwrap();
+            let dir = fs::File::open(layers.join(name)).unwrap();
+            dir.set_modified(std::time::SystemTime::now() - hour * hours).unwrap();
+            dir
+        };
+        let remaining_with = |settings| {
+            let settings = Settings { reserve: Some(0), ..settings };
+            let run_dirs = RunDirs::new(home.path().join("runs"));
+            DiskQuotas::open(settings, home.path().to_owned(), run_dirs, true, &Registry::new())
+                .evict_layers(&|| false);
+            Vec::from_iter(cache_entries(&layers).into_iter().map(|entry| entry.tenant))
+        };
+
+        let in_use = create("used.1", 9);
+        in_use.lock_shared().unwrap();
+        create("expired.1", 8);
+        create("older.1", 2);
+        create("newer.1", 1);
+
+        let by_age = Settings { image_retention: Some(5 * hour), ..Settings::default() };
+        assert_eq!(remaining_with(by_age), ["used", "older", "newer"]);
+        let by_size = Settings { image_bytes_max: Some(3 * info.bytes - 1), ..Settings::default() };
+        assert_eq!(remaining_with(by_size), ["used", "newer"]);
     }
 
     #[test]

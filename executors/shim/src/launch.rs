@@ -589,6 +589,7 @@ mod tests {
             open_files: None,
             v1_tasks_files: Vec::new(),
             sandbox: None,
+            is_container: false,
             downloads: Vec::new(),
             proxies: Vec::new(),
         };

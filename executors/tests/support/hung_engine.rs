@@ -44,7 +44,9 @@ fn serve(stream: UnixStream, appears_ready: &AtomicBool) {
         let path = request.split(' ').nth(1).unwrap_or_default();
         let body = match path.rsplit('/').next() {
             Some("version" | "info") => r#"{"Version":"0","ApiVersion":"1.41","MinAPIVersion":"1.24"}"#,
-            Some("json") if path.contains("/images/") => r#"{"Id":"sha256:00","RepoTags":["berth-any:1"]}"#,
+            Some("json") if path.contains("/images/") => {
+                r#"{"Id":"sha256:0000000000000000000000000000000000000000000000000000000000000000","RepoTags":["berth-any:1"]}"#
+            }
             Some(_) | None => continue,
         };
         if appears_ready.load(Ordering::SeqCst) {

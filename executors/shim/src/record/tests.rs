@@ -47,7 +47,11 @@ fn sample_spec() -> LaunchSpec {
             groups: vec![44, 110],
             capabilities: vec![10, 13],
             devices: vec!["/dev/fuse".into()],
-            image: Some("/images/a b".into()),
+            container: Some(Box::new(ContainerSpec {
+                layers: vec!["/layers/a b".into()],
+                ..ContainerSpec::default()
+            })),
+            shares_files: true,
             disable_seccomp: true,
             volumes: vec![VolumeSpec { source: "/v/a.b.1".into(), target: "/data".into(), read_only: true }],
         }),

@@ -40,6 +40,7 @@ fn test_host() -> Host {
         config,
         isolation,
         boot_id: boot_id().unwrap(),
+        containers: Default::default(),
         stuck: Default::default(),
         fork_server: None,
         idle_shims: Default::default(),

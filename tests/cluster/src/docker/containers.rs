@@ -30,15 +30,18 @@ tasks:
     resources: { cpu: 100m, memory: 32Mi }
 "#;
 
-/// Waits until the readiness of the Docker executor on node `a` equals `is_ready`. The timeout is shorter
+/// Waits until the `container` executor of node `a` has a ready engine, or no longer has one. The timeout is shorter
 /// than the interval of the agent's periodic host check.
 pub(crate) async fn wait_for_engine(cluster: &Cluster, is_ready: bool) -> Result<()> {
-    until("the Docker executor's status", Duration::from_secs(45), async || {
+    until("the engine's status", Duration::from_secs(45), async || {
         let node = cluster.client()?.node("a").await?;
         let executors = node.facts.map(|facts| facts.executors).unwrap_or_default();
         Ok(executors
             .iter()
-            .any(|executor| executor.kind() == ExecutorKind::Container && executor.ready == is_ready)
+            .filter(|executor| executor.kind() == ExecutorKind::Container)
+            .any(|executor| {
+                executor.detail.split("; ").any(|runtime| runtime.starts_with("Docker ")) == is_ready
+            })
             .then_some(()))
     })
     .await
@@ -57,19 +60,20 @@ fn container_runs_uploaded_script_and_waits_for_missing_engine() {
         let at = cluster.add_agent("a", "4")?;
         cluster.stop_agent(at).await?;
         cluster.agents[at].docker = Some(socket.clone());
+        cluster.agents[at].env.push(("BERTH_POLICY_DOCKER_ENGINE", "true".to_owned()));
         cluster.start_agent(at)?;
         wait_for_engine(cluster, true).await?;
         // The agent's data directory is under a path that tasks may write to, so check that the task cannot
         // see the agent's journal.
         fs::write(
             jobs.path().join("say.sh"),
-            "set -e; echo a=b > $BERTH_OUTPUT; test ! -e $HOME/../../../../journal; echo I am $(whoami)",
+            "set -e; echo a=b > $BERTH_OUTPUT; test ! -e ${BERTH_OUTPUT%/attempts/*}/journal; echo I am $(whoami)",
         )?;
         let file = jobs.path().join("script.yaml").display().to_string();
         fs::write(&file, SPEC)?;
         check_output(&cluster.berth(&["job", "run", &file, "--wait"])?, 20, &["rerun with --upload"])?;
         check_output(&cluster.berth(&["job", "run", &file, "--upload", "--wait"])?, 0, &[])?;
-        check_output(&cluster.berth(&["logs", "script", "--task", "say"])?, 0, &["I am berth"])?;
+        check_output(&cluster.berth(&["logs", "script", "--task", "say"])?, 0, &["I am root"])?;
 
         fs::remove_file(&socket)?;
         check_output(&cluster.berth(&["job", "run", "script"])?, 0, &[])?;

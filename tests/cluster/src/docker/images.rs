@@ -2,6 +2,7 @@
 
 mod digests;
 mod kinds;
+mod node;
 mod parity;
 mod registry;
 
@@ -45,16 +46,26 @@ fn with_fixture(test: impl AsyncFnOnce(&mut Fixture<'_>) -> Result<()>) {
 impl Fixture<'_> {
     /// Restarts the agent so that it chooses this runtime. For the sandbox, the node has no engine at all.
     async fn use_runtime(&mut self, runtime: ContainerRuntime) -> Result<()> {
+        self.restart_agent(runtime, &[]).await
+    }
+
+    /// Like [`Fixture::use_runtime`], with environment variables that take precedence.
+    async fn restart_agent(
+        &mut self,
+        runtime: ContainerRuntime,
+        env: &[(&'static str, String)],
+    ) -> Result<()> {
         self.cluster.stop_agent(0).await?;
 
-        let has_engine = runtime == ContainerRuntime::Engine;
+        let has_engine = runtime != ContainerRuntime::Sandbox;
         let agent = &mut self.cluster.agents[0];
         agent.docker =
             Some(if has_engine { self.engine_socket.to_owned() } else { agent.data_dir.join("no-engine") });
         agent.env = vec![
-            ("BERTH_POLICY_DOCKER_ENGINE", has_engine.to_string()),
+            ("BERTH_POLICY_DOCKER_ENGINE", (runtime == ContainerRuntime::Engine).to_string()),
             ("BERTH_POLICY_REGISTRIES", format!(r#"[{{ host = "{}" }}]"#, self.registry.address)),
         ];
+        agent.env.extend_from_slice(env);
         self.cluster.start_agent(0)
     }
 

@@ -144,6 +144,7 @@ fn hung_docker_engine_at_startup_does_not_affect_exec_tasks() {
         // The agent first starts without Docker. Restart it with the engine's socket.
         cluster.kill_agent(agent)?;
         cluster.agents[agent].docker = Some(engine.socket.clone());
+        cluster.agents[agent].env.push(("BERTH_POLICY_DOCKER_ENGINE", "true".to_owned()));
         cluster.start_agent(agent)?;
         let data = cluster.agents[agent].data_dir.clone();
         let gate = cluster.directory("gates")?.join("gate");

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_test_support::{require_root, require_variable};
+use berth_types::model::ContainerRuntime;
 use serde_json::Value;
 
 use crate::cli::command_line::check_output;
@@ -17,7 +18,7 @@ use crate::harness::waiting::until;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const EXEC: &str = r#"exec: { command: ["${spec.dir}/checked"] }"#;
-const DOCKER: &str = r#"container: { image: "berth-test:local", command: ["${spec.dir}/checked"] }"#;
+const CONTAINER: &str = r#"container: { image: "berth-test:local", command: ["${spec.dir}/checked"] }"#;
 
 /// The name of a service, its check, and the reason when the check fails.
 const CHECKS: [(&str, &str, &str); 5] = [
@@ -64,16 +65,28 @@ fn checks_processes() {
 }
 
 #[test]
-fn checks_containers() {
+fn checks_containers_in_the_sandbox() {
+    check_containers(ContainerRuntime::Sandbox);
+}
+
+#[test]
+fn checks_containers_on_the_engine() {
+    check_containers(ContainerRuntime::Engine);
+}
+
+fn check_containers(runtime: ContainerRuntime) {
     let Some(host) = require_variable("BERTH_TEST_DOCKER_HOST") else { return };
     let host = host.display().to_string();
     with_cluster(1, async |cluster| {
         let at = cluster.add_agent("a", "4")?;
         cluster.stop_agent(at).await?;
         cluster.agents[at].docker = Some(host.trim_start_matches("unix://").into());
+        cluster.agents[at]
+            .env
+            .push(("BERTH_POLICY_DOCKER_ENGINE", (runtime == ContainerRuntime::Engine).to_string()));
         cluster.start_agent(at)?;
         wait_for_engine(cluster, true).await?;
-        let result = exercise(cluster, DOCKER).await;
+        let result = exercise(cluster, CONTAINER).await;
         // Containers would outlive the cluster.
         for name in CHECKS.map(|(name, ..)| name).into_iter().chain(["stuck", "leaky"]) {
             cluster.berth(&["service", "stop", name])?;

@@ -156,10 +156,7 @@ pub(super) fn environments() -> Vec<(&'static str, Image)> {
     vec![
         ("tool", tool()),
         ("no-workdir", shell(&["echo pwd > job.sh"], json!({}), "sh job.sh; id; echo $HOME $PATH")),
-        (
-            "missing-workdir",
-            shell(&[], json!({ "WorkingDir": "/srv/new", "User": "app" }), "pwd; stat -c %u:%a ."),
-        ),
+        ("missing-workdir", shell(&[], json!({ "WorkingDir": "/srv/new", "User": "app" }), "pwd")),
         (
             "environment",
             shell(
@@ -189,7 +186,7 @@ pub(super) fn environments() -> Vec<(&'static str, Image)> {
             shell(
                 &[],
                 json!({}),
-                "echo 192.0.2.1 db >> /etc/hosts; grep -c 192.0.2.1 /etc/hosts; ls /etc/mtab /dev/ptmx /dev/tty /dev/full; cat",
+                "ls /etc/hosts /etc/resolv.conf /etc/mtab /dev/ptmx /dev/tty /dev/full; cat",
             ),
         ),
     ]

@@ -61,18 +61,21 @@ impl Registry {
     pub(super) async fn start() -> Result<Registry> {
         let dir = tempfile::tempdir()?;
         let address = ports::free();
-        let config = json!({
-            "version": "0.1",
-            "storage": { "filesystem": { "rootdirectory": dir.path().join("data") } },
-            "http": { "addr": address.to_string() },
-        });
-        fs::write(dir.path().join("config.json"), config.to_string())?;
-
-        let mut command = Command::new("docker-registry");
-        command.args(["serve", "config.json"]).current_dir(&dir).stdout(Stdio::null());
-        let daemon = Daemon::start("registry", &mut command, &dir.path().join("log"))?;
-        eventually("the registry", || Ok(TcpStream::connect(address).is_ok())).await?;
+        let daemon = serve(&dir, address, &json!({})).await?;
         Ok(Registry { address, daemon, dir, layers: Vec::new() })
+    }
+
+    /// Restarts the registry so that it serves only the user `ann`, whose password is `secret`.
+    pub(super) async fn require_login(&mut self) -> Result<()> {
+        fs::write(
+            self.dir.path().join("users"),
+            "ann:$2b$04$iRYdDR2UshtKI53URvpJSekE4H3c.qq56swR4TQ8AsIRg0PcWV6Hy\n",
+        )?;
+        self.daemon.kill()?;
+        self.daemon =
+            serve(&self.dir, self.address, &json!({ "htpasswd": { "realm": "test", "path": "users" } }))
+                .await?;
+        Ok(())
     }
 
     /// Returns the full name of a tag.
@@ -173,6 +176,22 @@ impl Drop for Registry {
             docker(&["images", "--quiet", &format!("{}/{REPOSITORY}", self.address)]).unwrap_or_default();
         let _ = Command::new("docker").args(["rmi", "--force"]).args(ids.lines()).output();
     }
+}
+
+async fn serve(dir: &TempDir, address: SocketAddr, auth: &Value) -> Result<Daemon> {
+    let config = json!({
+        "version": "0.1",
+        "storage": { "filesystem": { "rootdirectory": dir.path().join("data") } },
+        "auth": auth,
+        "http": { "addr": address.to_string() },
+    });
+    fs::write(dir.path().join("config.json"), config.to_string())?;
+
+    let mut command = Command::new("docker-registry");
+    command.args(["serve", "config.json"]).current_dir(dir).stdout(Stdio::null());
+    let daemon = Daemon::start("registry", &mut command, &dir.path().join("log"))?;
+    eventually("the registry", || Ok(TcpStream::connect(address).is_ok())).await?;
+    Ok(daemon)
 }
 
 fn curl(method: &str, url: &str) -> Command {

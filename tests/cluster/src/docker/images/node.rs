@@ -1,0 +1,129 @@
+//! What a node's settings and privileges mean for its containers.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, chown};
+
+use anyhow::ensure;
+use berth_types::model::ContainerRuntime;
+use serde_json::json;
+
+use super::{RUNTIMES, docker, kinds, with_fixture};
+use crate::cli::command_line::check_output;
+use crate::harness::programs;
+
+const NOBODY: u32 = 65_534;
+
+#[test]
+fn credential_helper_gives_access_and_a_denial_never_uses_the_cache() {
+    with_fixture(async |fixture| {
+        let image = fixture.registry.push("tool", &kinds::tool())?;
+        let tasks = [json!({ "name": "tool", "container": { "image": image } })];
+        fixture.registry.require_login().await?;
+
+        let dir = fixture.cluster.directory("helper")?;
+        let helper = dir.join("docker-credential-test");
+        fs::write(&helper, "#!/bin/sh\ncat > /dev/null; cat $0.json")?;
+        fs::set_permissions(&helper, Permissions::from_mode(0o755))?;
+        fs::write(dir.join("config.json"), r#"{ "credsStore": "test" }"#)?;
+
+        let (host, dir) = (fixture.registry.address, dir.display());
+        let env = [
+            ("PATH", format!("{dir}:{}", std::env::var("PATH")?)),
+            (
+                "BERTH_POLICY_REGISTRIES",
+                format!(r#"[{{ host = "{host}", auth_file = "{dir}/config.json" }}]"#),
+            ),
+        ];
+        for runtime in RUNTIMES {
+            fixture.restart_agent(runtime, &env).await?;
+            for (password, exit, result) in [("secret", 0, "succeeded"), ("revoked", 20, "start_failed")] {
+                fs::write(
+                    helper.with_extension("json"),
+                    json!({ "Username": "ann", "Secret": password }).to_string(),
+                )?;
+                let run = fixture.start(&tasks)?;
+                check_output(&fixture.cluster.berth(&["run", "wait", &run])?, exit, &[result])?;
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn writable_layer_counts_toward_disk_max() {
+    with_fixture(async |fixture| {
+        let image = kinds::shell(&[], json!({}), "head -c 8000000 /dev/zero > /large; sleep 200");
+        let image = fixture.registry.push("large", &image)?;
+        let tasks =
+            [json!({ "name": "large", "container": { "image": image }, "resources": { "disk_max": "4Mi" } })];
+        for runtime in RUNTIMES {
+            fixture.use_runtime(runtime).await?;
+            let run = fixture.start(&tasks)?;
+            check_output(&fixture.cluster.berth(&["run", "wait", &run])?, 20, &["disk_exceeded"])?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn failure_on_the_restricted_engine_is_explained() {
+    with_fixture(async |fixture| {
+        let image = fixture.registry.push("root", &kinds::shell(&[], json!({}), "touch /etc/new"))?;
+        // The sandbox cannot provide this capability.
+        let grant = [("BERTH_POLICY_CAPABILITIES", r#"[{ name = "SYS_NICE" }]"#.to_owned())];
+        fixture.restart_agent(ContainerRuntime::RestrictedEngine, &grant).await?;
+
+        let run = fixture.start(&[json!({ "name": "root", "container": { "image": image }, "security": { "capabilities": "SYS_NICE" } })])?;
+        let explanation = ["unprivileged user", "`docker_engine`"];
+        check_output(&fixture.cluster.berth(&["run", "wait", &run])?, 20, &explanation)?;
+        check_output(&fixture.cluster.berth(&["why", &run])?, 0, &explanation)
+    });
+}
+
+#[test]
+fn dev_runs_a_local_build_for_an_ordinary_user_and_removes_the_files_of_root() {
+    const DOCKERFILE: &str = "FROM berth-test:local\nENV BUILT=locally\n";
+    const SPEC: &str = r#"
+apiVersion: berth/v1
+kind: Job
+name: local
+tasks:
+  - name: write
+    container:
+      image: locally-built
+      command: [sh, -ec, 'umask 077; for d in /tmp ${run.dir}; do mkdir $d/d; touch $d/d/f; done; echo k=$BUILT-$(id -u) > $BERTH_OUTPUT']
+  - name: read
+    after: [write]
+    exec: { command: [sh, -ec, 'cat ${run.dir}/d/f; test $0 = locally-0', "${tasks.write.outputs.k}"] }
+"#;
+    with_fixture(async |fixture| {
+        let dir = fixture.cluster.directory("user")?;
+        fs::write(dir.join("Dockerfile"), DOCKERFILE)?;
+        docker(&["build", "--tag", "locally-built", &dir.to_string_lossy()])?;
+        fs::write(dir.join("job.yaml"), SPEC)?;
+        let tmp = dir.join("tmp");
+        fs::create_dir(&tmp)?;
+        chown(&tmp, Some(NOBODY), None)?;
+
+        // The socket's own path may lead through a private directory.
+        let socket = dir.join("docker.sock");
+        fs::write(&socket, "")?;
+        let script = r#"mount --bind "$1" docker.sock
+            exec setpriv --reuid 65534 --regid 65534 --groups "$(stat -c %g docker.sock)" "$0" dev --run job.yaml"#;
+        let mut dev = programs::command_at("unshare".as_ref());
+        dev.args(["--mount", "sh", "-ec", script])
+            .arg(programs::install("berth", &dir)?)
+            .arg(fixture.engine_socket);
+        dev.current_dir(&dir)
+            .env("HOME", &dir)
+            .env("TMPDIR", &tmp)
+            .env("DOCKER_HOST", format!("unix://{}", socket.display()));
+        let output = dev.output()?;
+        docker(&["rmi", "locally-built"])?;
+
+        check_output(&output, 0, &[])?;
+        let left = Vec::from_iter(fs::read_dir(&tmp)?);
+        ensure!(left.is_empty(), "{left:?}");
+        Ok(())
+    });
+}
