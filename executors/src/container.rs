@@ -40,7 +40,7 @@ pub(crate) const DEFAULT_CAPABILITIES: [&str; 12] = [
 const SIGRTMIN: i32 = 34;
 const SIGRTMAX: i32 = 64;
 
-/// Reasons why no node can run a task. The messages are shown to users.
+/// Reasons why a task does not fit its image. The messages are shown to users.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("cannot create the container: {what} {problem}")]
@@ -51,6 +51,8 @@ pub(crate) enum Error {
     StopSignal(String),
     #[error("cannot find `{name:.100}` in the image's {file}; correct the image's USER")]
     UnknownName { name: String, file: &'static str },
+    #[error("cannot read the image's users from the node's cache: {0}")]
+    Cache(std::io::Error),
     #[error(transparent)]
     Id(#[from] berth_shim::UnusableId),
 }

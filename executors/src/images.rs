@@ -5,6 +5,7 @@
 //! results in the `cache`. `local` finds the images in the operator's directory.
 
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
@@ -82,7 +83,7 @@ impl Error {
 }
 
 /// What an image's name currently stands for.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Resolution {
     pub(crate) digest: String,
     pub(crate) warning: Option<String>,
@@ -91,6 +92,14 @@ pub(crate) struct Resolution {
 impl Resolution {
     pub(crate) fn confirmed(digest: String) -> Resolution {
         Resolution { digest, warning: None }
+    }
+
+    /// The result for an image that was built, loaded or pulled by hand. Warns if its name suggests a registry.
+    pub(crate) fn from_engine(id: String, reference: &Reference) -> Resolution {
+        let registry = &reference.registry;
+        let warning =
+            format!("the node's Docker engine has its own image of this name, so {registry} was not asked");
+        Resolution { digest: id, warning: (!registry.is_docker_hub()).then_some(warning) }
     }
 
     pub(crate) fn from_cache(digest: String, outage: &Failure) -> Resolution {
@@ -109,19 +118,34 @@ pub(crate) fn reference_of(launch: &Launch) -> Result<Reference, Error> {
 
 /// Limits how many of a tenant's attempts do the same thing at once. No tenant waits for another.
 #[derive(Debug, Default)]
-pub(crate) struct TenantLimits(Mutex<HashMap<(String, String), Weak<Semaphore>>>);
+pub(crate) struct TenantLimits(InUse<(String, String), Semaphore>);
 
 impl TenantLimits {
     /// Waits until fewer than `limit` permits for this tenant and activity exist.
     pub(crate) async fn acquire(&self, tenant: &str, activity: &str, limit: usize) -> OwnedSemaphorePermit {
-        let semaphore = {
-            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            all.retain(|_, semaphore| semaphore.strong_count() > 0);
-            let known = all.entry((tenant.to_owned(), activity.to_owned())).or_default();
-            let semaphore = known.upgrade().unwrap_or_else(|| Arc::new(Semaphore::new(limit)));
-            *known = Arc::downgrade(&semaphore);
-            semaphore
-        };
+        let semaphore = self.0.get_or_insert((tenant.to_owned(), activity.to_owned()), Semaphore::new(limit));
         semaphore.acquire_owned().await.expect("the semaphore is never closed")
+    }
+}
+
+/// A map whose values exist only while somebody uses them.
+#[derive(Debug)]
+pub(crate) struct InUse<K, V>(Mutex<HashMap<K, Weak<V>>>);
+
+impl<K, V> Default for InUse<K, V> {
+    fn default() -> Self {
+        InUse(Mutex::default())
+    }
+}
+
+impl<K: Eq + Hash, V> InUse<K, V> {
+    pub(crate) fn get_or_insert(&self, key: K, new: V) -> Arc<V> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, value| value.strong_count() > 0);
+
+        let known = all.entry(key).or_default();
+        let value = known.upgrade().unwrap_or_else(|| Arc::new(new));
+        *known = Arc::downgrade(&value);
+        value
     }
 }

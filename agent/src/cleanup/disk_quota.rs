@@ -293,11 +293,12 @@ impl DiskQuotas {
             }
         }
         for entry in cache_entries(&self.data_dir.join(LAYERS)) {
+            let bytes = entry.bytes.max(entry.files.saturating_mul(per_file));
             if let Some(attempt) = cache_users.get(entry.path.file_name().unwrap_or_default()) {
-                charge(*attempt, entry.bytes);
+                charge(*attempt, bytes);
             } else {
                 let usage = tenants.entry(Owner::Tenant(entry.tenant)).or_default();
-                usage.finished.push((entry.bytes, Leftover::Layer(entry.path)));
+                usage.finished.push((bytes, Leftover::Layer(entry.path)));
             }
         }
         for (attempt, bytes) in attempts {

@@ -50,7 +50,7 @@ pub enum Request {
     Describe { source: Source, known_digest: Option<String> },
     /// Writes a layer to stdout. The reply is `()`, and only that confirms the layer's digest.
     Download { source: Source, layer: Layer },
-    /// Unpacks the layer on stdin. The reply is its [`LayerInfo`].
+    /// Unpacks the layer on stdin. The reply is an [`UnpackedLayer`].
     Unpack(Unpack),
 }
 
@@ -58,7 +58,7 @@ pub enum Request {
 pub struct Unpack {
     /// The directories of the layers below, starting with the lowest.
     pub parents: Vec<PathBuf>,
-    /// Those of the layer below.
+    /// The large IDs that the layers below use.
     pub large_ids: LargeIds,
     /// The new directory of the layer.
     pub dir: PathBuf,
@@ -115,14 +115,21 @@ pub struct Layer {
 }
 
 /// What the agent needs to know about an unpacked layer, so that it never opens the layer's files.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct UnpackedLayer {
+    pub info: LayerInfo,
+    /// The user databases of an image that ends with this layer.
+    pub users: UserDatabases,
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayerInfo {
     /// The approximate size on disk.
     pub bytes: u64,
-    /// Includes those of the layers below.
+    /// The number of files and directories.
+    pub files: u64,
+    /// The large IDs that this layer and the layers below use.
     pub large_ids: LargeIds,
-    /// As they appear with the layers below.
-    pub users: UserDatabases,
 }
 
 /// The text of an image's `/etc/passwd` and `/etc/group`. A missing file is empty.

@@ -393,6 +393,7 @@ impl Prepared<'_> {
             return true;
         }
         let child = sys::clone_process(Namespaces::None, None, || {
+            self.close_host_descriptors();
             reset_inherited_limits(self.open_files);
             if let Err((step, errno)) =
                 sandbox::enter(&self.args.work_dir, self.sandbox.as_ref().map(Sandbox::security))
@@ -419,6 +420,7 @@ impl Prepared<'_> {
 
     /// Enters the sandbox and execs the task. Returns only on failure, with the failed step.
     fn exec(&self) -> (Step, Errno) {
+        self.close_host_descriptors();
         reset_inherited_limits(self.open_files);
         match sandbox::enter(&self.args.work_dir, self.sandbox.as_ref().map(Sandbox::security)) {
             Ok(()) => (Step::Exec, self.args.exec()),
@@ -426,8 +428,13 @@ impl Prepared<'_> {
         }
     }
 
+    /// Must precede the use of any tenant's path, which could otherwise reach the host through `/proc/self/fd`.
+    fn close_host_descriptors(&self) {
+        sys::close_others(3, Some(self.failure.as_fd()));
+    }
+
     fn explain(&self, message: &str, retry_elsewhere: bool) {
-        self.report(Step::Explained, if retry_elsewhere { Errno::EAGAIN } else { Errno::EINVAL });
+        self.report(Step::WithMessage, if retry_elsewhere { Errno::EAGAIN } else { Errno::EINVAL });
         // The shim reads no more than this, and a longer write could block.
         let _ = write(&self.failure, &message.as_bytes()[..message.len().min(FAILURE_TEXT_MAX.into())]);
     }
@@ -510,7 +517,7 @@ fn read_failure(failure: OwnedFd, spec: &LaunchSpec) -> Option<Error> {
         Some(Step::Root) => "build the task's root file system".to_owned(),
         Some(Step::User) => "switch to the task's user".to_owned(),
         Some(Step::Seccomp) => "install the seccomp filter".to_owned(),
-        Some(Step::Explained) => {
+        Some(Step::WithMessage) => {
             let mut text = Vec::new();
             let _ = failure.take(FAILURE_TEXT_MAX.into()).read_to_end(&mut text);
             let text = String::from_utf8_lossy(&text).into_owned();

@@ -54,7 +54,7 @@ pub(crate) enum Step {
     User,
     Seccomp,
     /// A download or the setup of a container. A message for the user follows the errno.
-    Explained,
+    WithMessage,
 }
 
 impl Step {
@@ -67,7 +67,7 @@ impl Step {
         Step::Root,
         Step::User,
         Step::Seccomp,
-        Step::Explained,
+        Step::WithMessage,
     ];
 
     pub(crate) fn from_number(number: i32) -> Option<Step> {

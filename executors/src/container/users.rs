@@ -40,7 +40,8 @@ impl ImageUser {
         let unknown = |name: &str, file| Error::UnknownName { name: name.to_owned(), file };
 
         let mut accounts = databases.passwd.lines().filter_map(parse_account);
-        let account = match if user.is_empty() { Ok(0) } else { user.parse() } {
+        let number = if user.is_empty() { Ok(0) } else { user.parse() };
+        let account = match number {
             Ok(id) => {
                 let unlisted = Account { name: "", owner: Owner { user: id, group: 0 }, home: "" };
                 accounts.find(|account| account.owner.user == id).unwrap_or(unlisted)

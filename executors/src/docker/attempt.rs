@@ -251,9 +251,9 @@ async fn record_exit(
     stopped: bool,
 ) -> AttemptResult {
     log.drain(&shared.engine, container).await;
-    ownership::take_back(&shared.engine, &launch.dir.join(TASK_DIR), Owners::All).await;
+    ownership::restore_ownership(&shared.engine, &launch.dir.join(TASK_DIR), Owners::All).await;
     if let Some(run_dir) = &launch.params.run_dir {
-        ownership::take_back(&shared.engine, run_dir.as_ref(), Owners::Root).await;
+        ownership::restore_ownership(&shared.engine, run_dir.as_ref(), Owners::Root).await;
     }
 
     let project = staging::project(&shared.config.uploads, launch);

@@ -43,7 +43,14 @@ impl EngineHandle {
         }
     }
 
-    pub(crate) fn has_ever_responded(&self) -> bool {
+    /// Returns false if the node has no engine, and never had an image of this name in one.
+    pub(crate) async fn may_have(&self, reference: &Reference) -> bool {
+        self.obstacle().await.is_none()
+            || self.has_ever_responded()
+            || self.shared.config.images.was_local(&reference.to_string())
+    }
+
+    fn has_ever_responded(&self) -> bool {
         self.shared.engine.has_ever_responded()
     }
 

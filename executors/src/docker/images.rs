@@ -56,7 +56,7 @@ impl Error {
 /// Coordinates the pulls of all attempts.
 #[derive(Debug, Default)]
 pub(super) struct Pulls {
-    limits: TenantLimits,
+    pub(super) limits: TenantLimits,
     /// Held while a [`PulledImage`] is updated.
     records: Mutex<()>,
 }
@@ -70,11 +70,12 @@ pub(super) struct Lookup<'a> {
 impl Lookup<'_> {
     /// Returns the digest that a name has at its registry, or the ID of a local image.
     pub(super) async fn resolve(&self, reference: &Reference) -> Result<Resolution, Error> {
+        // A tag that is being pulled looks like a local build until the pull is recorded.
+        let _same_name = self.shared.pulls.limits.acquire(self.tenant(), &reference.to_string(), 1).await;
         if let Some(id) = self.local(reference).await?.and_then(|image| image.id) {
-            return Ok(Resolution::confirmed(id));
+            return Ok(Resolution::from_engine(id, reference));
         }
 
-        let _same_name = self.shared.pulls.limits.acquire(self.tenant(), &reference.to_string(), 1).await;
         let error = match self.pull(reference).await {
             Ok((digest, _)) => return Ok(Resolution::confirmed(digest)),
             Err(error) => error,
@@ -134,8 +135,12 @@ impl Lookup<'_> {
                     && !is_in_registry(&image, reference)
             }
         };
+        if !may_run {
+            return Ok(None);
+        }
+
+        config.images.record_local(&reference.to_string());
         match &self.launch.params.image_digest {
-            _ if !may_run => Ok(None),
             Some(id) if Some(id) != image.id.as_ref() && reference.with_digest(id).is_ok() => {
                 Ok(engine.image(id).await?)
             }
@@ -330,7 +335,7 @@ fn login(credentials: &Credentials, registry: &Registry) -> DockerCredentials {
     }
 }
 
-/// The engine may reach a registry through a proxy that the agent lacks, so its word for a denial counts too.
+/// Returns true if the engine's error reports an authentication or authorization failure.
 fn is_denial(message: &str) -> bool {
     let message = message.to_lowercase();
     ["unauthorized", "no basic auth credentials", "denied", "forbidden"]

@@ -391,7 +391,7 @@ impl Monitor {
             let shared = Arc::clone(&self.shared);
             self.tasks.spawn(async move {
                 shared.config.images.collect_garbage(&shared.engine).await;
-                ownership::take_back(&shared.engine, &shared.config.trash, Owners::All).await;
+                ownership::restore_ownership(&shared.engine, &shared.config.trash, Owners::All).await;
                 TaskOutcome::Other
             });
         }

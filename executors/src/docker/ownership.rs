@@ -40,17 +40,17 @@ pub(super) enum Owners {
 
 /// Makes everything in `dir` belong to this process's user, with the help of the default engine. Does nothing if that
 /// is root or owns everything. A failure is logged.
-pub async fn take_back_files(dir: &Path) {
+pub async fn restore_ownership_files(dir: &Path) {
     if has_foreign_files(dir, Owners::All).await {
         let (engine, connection) =
             Engine::new(&super::default_host(), Firewall::new("", Vec::new(), Vec::new()), true);
         connection.probe().await;
-        take_back(&engine, dir, Owners::All).await;
+        restore_ownership(&engine, dir, Owners::All).await;
     }
 }
 
-/// Like [`take_back_files`], for a connected engine. The parent of `dir` must belong to this process's user.
-pub(super) async fn take_back(engine: &Engine, dir: &Path, owners: Owners) {
+/// Like [`restore_ownership_files`], for a connected engine. The parent of `dir` must belong to this process's user.
+pub(super) async fn restore_ownership(engine: &Engine, dir: &Path, owners: Owners) {
     if has_foreign_files(dir, owners).await
         && let Err(error) = Box::pin(run_helper(engine, dir, owners)).await
     {

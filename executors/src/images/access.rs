@@ -31,7 +31,7 @@ pub(crate) enum Denial {
     Unresolved(io::Error),
 }
 
-/// One tenant's way to a registry.
+/// The credentials and the address rules for a tenant's requests to a registry.
 #[derive(Debug)]
 pub(crate) struct Access {
     pub(crate) credentials: Option<Credentials>,

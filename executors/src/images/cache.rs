@@ -1,7 +1,7 @@
 //! The sandbox's images on disk. See [`berth_shim::cache`] for how entries are locked.
 //!
 //! ```text
-//! TENANT.HASH/layer/       a complete layer, with its `info.json`; HASH covers its digest and those below it
+//! TENANT.HASH/layer/       a complete layer, with `info.json` and `users.json`; HASH covers all digests up to it
 //! TENANT.HASH/image.json   an image's description; HASH covers its name with a tag or a digest
 //! public/HASH              a symlink to an entry that every tenant may use
 //! ```
@@ -14,8 +14,8 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use berth_shim::cache::Lease;
-use berth_shim::image::{Image, LAYER_DIR, LayerInfo, digest_of};
+use berth_shim::cache::{Lease, lock_unused};
+use berth_shim::image::{Image, LAYER_DIR, LayerInfo, UnpackedLayer, UserDatabases, digest_of};
 use berth_types::image_reference::Reference;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 const PUBLIC_DIR: &str = "public";
 const IMAGE_FILE: &str = "image.json";
 const LAYER_INFO_FILE: &str = "info.json";
+const USERS_FILE: &str = "users.json";
 
 /// An image whose layers may or may not be in the cache.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,10 +101,11 @@ impl Cache {
         &self,
         key: &str,
         unpacked: &Path,
-        info: &LayerInfo,
+        layer: &UnpackedLayer,
         is_public: bool,
     ) -> io::Result<Lease> {
-        fs::write(unpacked.join(LAYER_INFO_FILE), serde_json::to_vec(info)?)?;
+        fs::write(unpacked.join(LAYER_INFO_FILE), serde_json::to_vec(&layer.info)?)?;
+        fs::write(unpacked.join(USERS_FILE), serde_json::to_vec(&layer.users)?)?;
         nix::unistd::syncfs(File::open(unpacked)?)?;
 
         let lease = Lease::acquire(&self.own_entry(key))?;
@@ -149,6 +151,11 @@ impl Cache {
     }
 }
 
+/// Reads the user databases of the image whose top layer is `layer`.
+pub(super) fn read_users(layer: &Lease) -> io::Result<UserDatabases> {
+    Ok(serde_json::from_slice(&fs::read(layer.entry.join(LAYER_DIR).join(USERS_FILE))?)?)
+}
+
 /// Returns `None` if the file is unusable, which makes it a cache miss.
 fn read<T: DeserializeOwned>(file: &Path) -> Option<T> {
     serde_json::from_slice(&fs::read(file).ok()?).ok()
@@ -168,6 +175,8 @@ pub struct CacheEntry {
     /// The tenant that has pulled it.
     pub tenant: String,
     pub bytes: u64,
+    /// The number of files and directories in the layer, or 0 for a description.
+    pub files: u64,
     pub last_used: SystemTime,
 }
 
@@ -182,15 +191,35 @@ pub fn cache_entries(dir: &Path) -> Vec<CacheEntry> {
     let describe = |path: PathBuf| {
         let (tenant, _) = path.file_name()?.to_str()?.rsplit_once('.')?;
         let metadata = path.metadata().ok()?;
-        let info_file = path.join(LAYER_DIR).join(LAYER_INFO_FILE);
-        let layer_bytes = read::<LayerInfo>(&info_file).map_or(0, |info| info.bytes);
-        let record_bytes: u64 =
-            [info_file, path.join(IMAGE_FILE)].iter().flat_map(fs::metadata).map(|file| file.len()).sum();
+        let layer = path.join(LAYER_DIR);
+        let info: LayerInfo = read(&layer.join(LAYER_INFO_FILE)).unwrap_or_default();
+        let records = [layer.join(USERS_FILE), path.join(IMAGE_FILE)];
+        let record_bytes: u64 = records.iter().flat_map(fs::metadata).map(|file| file.len()).sum();
 
-        let bytes = layer_bytes.saturating_add(metadata.len() + record_bytes);
-        Some(CacheEntry { tenant: tenant.to_owned(), bytes, last_used: metadata.modified().ok()?, path })
+        Some(CacheEntry {
+            tenant: tenant.to_owned(),
+            bytes: info.bytes.saturating_add(metadata.len() + record_bytes),
+            files: info.files,
+            last_used: metadata.modified().ok()?,
+            path,
+        })
     };
     let mut entries: Vec<CacheEntry> = list(dir).filter_map(describe).collect();
     entries.sort_by_key(|entry| entry.last_used);
     entries
+}
+
+/// Deletes the layers of all tenants that no task uses, by way of the unused path `trash`. Returns true if there
+/// were any.
+pub(super) fn evict_unused_layers(dir: &Path, trash: &Path) -> io::Result<bool> {
+    let mut has_evicted = false;
+    for entry in cache_entries(dir).into_iter().filter(|entry| entry.files > 0) {
+        let Some(lock) = lock_unused(&entry.path) else { continue };
+        fs::rename(&entry.path, trash)?;
+        drop(lock);
+
+        fs::remove_dir_all(trash)?;
+        has_evicted = true;
+    }
+    Ok(has_evicted)
 }

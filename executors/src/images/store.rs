@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use berth_shim::cache::Lease;
 use berth_shim::image::{
-    Failure, FailureKind, ImageConfig, LAYER_DIR, Layer, LayerInfo, Request, Source, Unpack,
+    Failure, FailureKind, ImageConfig, LAYER_DIR, Layer, LayerInfo, Request, Source, Unpack, UnpackedLayer,
+    UserDatabases,
 };
 use berth_shim::progress::{PROGRESS_FILE, Tracker, Update};
 use berth_types::image_reference::Reference;
@@ -20,7 +21,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::access::Access;
-use super::cache::{Cache, Description};
+use super::cache::{Cache, Description, evict_unused_layers, read_users};
 use super::{Error, Resolution, TenantLimits, helper};
 use crate::executor::Launch;
 
@@ -48,7 +49,7 @@ pub(crate) struct UnpackedImage {
     pub(crate) config: ImageConfig,
     /// From the lowest to the highest.
     pub(crate) layers: Vec<Lease>,
-    /// That of the highest layer, except that the size is the whole image's.
+    /// Metadata of the top layer, except that `bytes` is the total size of all layers.
     pub(crate) info: LayerInfo,
 }
 
@@ -61,6 +62,11 @@ impl UnpackedImage {
         }
     }
 
+    /// Reads the image's `/etc/passwd` and `/etc/group`. Blocks.
+    pub(crate) fn users(&self) -> io::Result<UserDatabases> {
+        self.layers.last().map_or(Ok(UserDatabases::default()), read_users)
+    }
+
     fn push(&mut self, lease: Lease, info: LayerInfo) {
         self.layers.push(lease);
         self.info = LayerInfo { bytes: self.info.bytes.saturating_add(info.bytes), ..info };
@@ -68,7 +74,7 @@ impl UnpackedImage {
 }
 
 /// Where the layers of a pull come from.
-struct Origin {
+struct LayerSource {
     source: Source,
     /// True if other tenants may use the layers.
     is_public: bool,
@@ -95,8 +101,7 @@ impl Store {
         access: &Access,
     ) -> Result<Resolution, Error> {
         let cache = self.cache(launch);
-        let _same_name = self.limits.acquire(&cache.tenant, &reference.to_string(), 1).await;
-        let known = cache.description(reference).filter(|known| !known.is_local);
+        let known = self.description(launch, reference).await.filter(|known| !known.is_local);
         let known_digest = known.as_ref().map(|known| known.image.digest.clone());
 
         let mut delays = RETRY_DELAYS.into_iter();
@@ -130,6 +135,7 @@ impl Store {
         let digest = description.image.digest.clone();
         let names = [reference.with_digest(&digest)?, reference.clone()];
         let is_public = access.is_public;
+        let _one_writer = self.limits.acquire(&cache.tenant, "describe", 1).await;
         blocking(move || {
             names.iter().try_for_each(|name| cache.add_description(name, &description, is_public))
         })
@@ -186,8 +192,12 @@ impl Store {
         access: &Access,
     ) -> Result<UnpackedImage, Error> {
         self.resolve(launch, name, access).await?;
-        self.pull_layers(launch, name, Origin { source: access.source(name), is_public: access.is_public })
-            .await
+        self.pull_layers(
+            launch,
+            name,
+            LayerSource { source: access.source(name), is_public: access.is_public },
+        )
+        .await
     }
 
     /// Unpacks the local image at `path`. Its name has the ID that [`Store::resolve_local`] has returned.
@@ -198,25 +208,30 @@ impl Store {
         path: &Path,
     ) -> Result<UnpackedImage, Error> {
         // Only the descriptions of local images lead to these layers, and a tenant gets those from the policy.
-        self.pull_layers(launch, name, Origin { source: Source::Local(path.to_owned()), is_public: true })
-            .await
+        self.pull_layers(
+            launch,
+            name,
+            LayerSource { source: Source::Local(path.to_owned()), is_public: true },
+        )
+        .await
     }
 
     async fn pull_layers(
         &self,
         launch: &Launch,
         name: &Reference,
-        origin: Origin,
+        origin: LayerSource,
     ) -> Result<UnpackedImage, Error> {
         let cache = self.cache(launch);
-        let description = cache.description(name).ok_or_else(|| io::Error::other("the image was evicted"))?;
+        let description =
+            self.description(launch, name).await.ok_or_else(|| io::Error::other("the image was evicted"))?;
         let mut image = UnpackedImage::without_layers(&description);
         let mut progress = Progress::new(launch, name, &description);
         let scratch = ScratchDir::create(launch, "pull")?;
 
         for (layer, key) in description.image.layers.iter().zip(description.layer_keys()) {
             let _same_layer = self.limits.acquire(&cache.tenant, &key, 1).await;
-            let (lease, info) = match cache.layer(&key) {
+            let (lease, info) = match self.layer(launch, &key).await {
                 Some(found) => found,
                 None => {
                     let _permit = self.limits.acquire(&cache.tenant, "download", DOWNLOADS_PER_TENANT).await;
@@ -224,11 +239,13 @@ impl Store {
                     let dir = scratch.0.join(&key);
                     let unpacked =
                         self.unpack_with_retries(&origin.source, layer, &image, &dir, &mut progress).await;
-                    let info = unpacked.map_err(|failure| Error::not_pulled(name, failure))?;
+                    let unpacked = unpacked.map_err(|failure| Error::not_pulled(name, failure))?;
 
                     let cache = cache.clone();
                     blocking(move || {
-                        cache.add_layer(&key, &dir, &info, origin.is_public).map(|lease| (lease, info))
+                        cache
+                            .add_layer(&key, &dir, &unpacked, origin.is_public)
+                            .map(|lease| (lease, unpacked.info))
                     })
                     .await?
                 }
@@ -246,11 +263,20 @@ impl Store {
         below: &UnpackedImage,
         dir: &Path,
         progress: &mut Progress,
-    ) -> Result<LayerInfo, Failure> {
+    ) -> Result<UnpackedLayer, Failure> {
         for delay in RETRY_DELAYS {
+            let is_limited_by_disk =
+                self.usable_disk_bytes()? < self.bytes_max.saturating_sub(below.info.bytes);
             match self.unpack(source, layer, below, dir, progress).await {
                 Err(failure) if failure.kind == FailureKind::Unreachable => {
                     tracing::warn!(%failure, "cannot download a layer; will retry");
+                }
+                Err(failure) if failure.kind == FailureKind::TooLarge && is_limited_by_disk => {
+                    let cache_dir = self.dir.clone();
+                    let trash = dir.with_file_name("evicted");
+                    if !blocking(move || evict_unused_layers(&cache_dir, &trash)).await? {
+                        return Err(failure);
+                    }
                 }
                 result => return result,
             }
@@ -268,18 +294,13 @@ impl Store {
         below: &UnpackedImage,
         dir: &Path,
         progress: &mut Progress,
-    ) -> Result<LayerInfo, Failure> {
-        let disk = statvfs(&self.dir).map_err(io::Error::from)?;
-        let free_bytes = disk.blocks_available().saturating_mul(disk.fragment_size());
+    ) -> Result<UnpackedLayer, Failure> {
         let download = Request::Download { source: source.clone(), layer: layer.clone() };
         let unpack = Request::Unpack(Unpack {
             parents: below.layers.iter().map(|lease| lease.entry.join(LAYER_DIR)).collect(),
             large_ids: below.info.large_ids.clone(),
             dir: dir.to_owned(),
-            bytes_max: self
-                .bytes_max
-                .saturating_sub(below.info.bytes)
-                .min(free_bytes / 100 * FREE_SPACE_PERCENT),
+            bytes_max: self.bytes_max.saturating_sub(below.info.bytes).min(self.usable_disk_bytes()?),
         });
 
         progress.report(0);
@@ -297,6 +318,24 @@ impl Store {
                 Err(failure)
             }
         }
+    }
+
+    /// Returns how much of the disk one more layer may take.
+    fn usable_disk_bytes(&self) -> io::Result<u64> {
+        let disk = statvfs(&self.dir)?;
+        Ok(disk.blocks_available().saturating_mul(disk.fragment_size()) / 100 * FREE_SPACE_PERCENT)
+    }
+
+    async fn description(&self, launch: &Launch, reference: &Reference) -> Option<Description> {
+        let cache = self.cache(launch);
+        let reference = reference.clone();
+        blocking(move || cache.description(&reference)).await
+    }
+
+    async fn layer(&self, launch: &Launch, key: &str) -> Option<(Lease, LayerInfo)> {
+        let cache = self.cache(launch);
+        let key = key.to_owned();
+        blocking(move || cache.layer(&key)).await
     }
 
     fn cache(&self, launch: &Launch) -> Cache {

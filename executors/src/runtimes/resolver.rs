@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_shim::record::FailureSource;
-use berth_types::id::AttemptHandle;
+use berth_types::id::{AttemptHandle, RunId};
 use berth_types::image_reference::Reference;
 use berth_types::model::ContainerRuntime;
 use berth_types::name::NameKind;
 use futures_util::future::BoxFuture;
+use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
 
 use super::Config;
@@ -19,7 +20,7 @@ use crate::exec::ExecExecutor;
 use crate::executor::{Health, ImageFailure, ImageResolver, Launch, ResolvedImage, exit};
 use crate::images::access::Access;
 use crate::images::store::{ScratchDir, Store, UnpackedImage};
-use crate::images::{self, Resolution, TenantLimits, local};
+use crate::images::{self, InUse, Resolution, TenantLimits, local};
 use crate::policy::{ImageAccess, Policy};
 use crate::secrets::Secrets;
 
@@ -64,6 +65,15 @@ enum Origin {
     Registry(Box<Access>),
 }
 
+/// Attempts with the same key would get the same answer from the registry.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct LookupKey {
+    tenant: String,
+    run: RunId,
+    image: String,
+    pull_secret: Option<String>,
+}
+
 /// Clones share their state.
 #[derive(Debug, Clone)]
 pub(super) struct Resolver {
@@ -74,6 +84,7 @@ pub(super) struct Resolver {
     /// Why the sandbox can run no image on this node, as a clause that follows "because".
     sandbox_obstacle: Option<String>,
     prepared: Arc<Mutex<HashMap<AttemptHandle, Prepared>>>,
+    lookups: Arc<InUse<LookupKey, OnceCell<Result<Resolution, ImageFailure>>>>,
 }
 
 impl Resolver {
@@ -98,6 +109,7 @@ impl Resolver {
             engine,
             sandbox_obstacle,
             prepared: Arc::default(),
+            lookups: Arc::default(),
         }
     }
 
@@ -130,24 +142,45 @@ impl Resolver {
         self.prepared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn choose_and_resolve(&self, launch: &Launch) -> Result<ResolvedImage, Error> {
+    async fn choose_and_resolve(&self, launch: &Launch) -> Result<ResolvedImage, ImageFailure> {
         // The name becomes part of paths in the cache.
         if !NameKind::Object.is_valid(&launch.params.labels.tenant) {
-            return Err(Error::InvalidAssignment);
+            return Err(Error::InvalidAssignment.into());
         }
-        let reference = images::reference_of(launch)?;
+        let reference = images::reference_of(launch).map_err(Error::from)?;
         let runtime = self.choose_runtime(launch, &reference).await?;
         let is_sandboxed = runtime == ContainerRuntime::Sandbox;
 
         let Resolution { digest, warning } = match &launch.params.image_digest {
             Some(digest) => Resolution::confirmed(digest.clone()),
-            None if is_sandboxed => self.resolve_for_sandbox(launch, &reference).await?,
-            None => self.engine.resolve(launch, &reference).await?,
+            None => self.look_up(launch, &reference, runtime).await?,
         };
 
         self.prepared()
             .insert(launch.attempt, if is_sandboxed { Prepared::Sandbox(None) } else { Prepared::Engine });
         Ok(ResolvedImage { digest, runtime, warning })
+    }
+
+    /// Resolves a name once for all attempts of a run that ask at the same time.
+    async fn look_up(
+        &self,
+        launch: &Launch,
+        reference: &Reference,
+        runtime: ContainerRuntime,
+    ) -> Result<Resolution, ImageFailure> {
+        let key = LookupKey {
+            tenant: launch.params.labels.tenant.clone(),
+            run: launch.params.labels.run,
+            image: reference.to_string(),
+            pull_secret: launch.params.container.pull_secret.clone(),
+        };
+        let resolve = || async {
+            if runtime == ContainerRuntime::Sandbox {
+                return Ok(self.resolve_for_sandbox(launch, reference).await?);
+            }
+            Ok(self.engine.resolve(launch, reference).await.map_err(Error::from)?)
+        };
+        self.lookups.get_or_insert(key, OnceCell::new()).get_or_init(resolve).await.clone()
     }
 
     async fn choose_runtime(
@@ -179,7 +212,7 @@ impl Resolver {
             Origin::ImageDir(path) => {
                 Resolution::confirmed(self.store.resolve_local(launch, reference, &path, None).await?)
             }
-            Origin::Engine(id) => Resolution::confirmed(id),
+            Origin::Engine(id) => Resolution::from_engine(id, reference),
             Origin::Registry(access) => self.store.resolve(launch, reference, &access).await?,
         })
     }
@@ -224,8 +257,10 @@ impl Resolver {
 
         // While an engine is down, a registry's image must not stand in for a local one of the same name.
         let tenant = &launch.params.labels.tenant;
-        if self.policy.image_access(&reference.spellings(), tenant) == ImageAccess::Offered
-            && (self.engine.obstacle().await.is_none() || self.engine.has_ever_responded())
+        let may_be_local = self.policy.docker_engine.tenants.includes(tenant)
+            || self.policy.image_access(&reference.spellings(), tenant) == ImageAccess::Offered;
+        if may_be_local
+            && self.engine.may_have(reference).await
             && let Some(id) = self.engine.find_local(launch, reference).await?
         {
             return Ok(Origin::Engine(id));
@@ -262,7 +297,7 @@ fn host_privilege(launch: &Launch) -> Option<String> {
 impl ImageResolver for Resolver {
     fn resolve(&self, launch: Launch) -> BoxFuture<'static, Result<ResolvedImage, ImageFailure>> {
         let resolver = self.clone();
-        Box::pin(async move { Ok(resolver.choose_and_resolve(&launch).await?) })
+        Box::pin(async move { resolver.choose_and_resolve(&launch).await })
     }
 
     fn pull(&self, launch: Launch) -> BoxFuture<'static, Result<(), ImageFailure>> {

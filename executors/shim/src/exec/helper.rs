@@ -137,15 +137,17 @@ impl ChildSetup<'_> {
         }
         sys::reset_signal_handlers();
         launch::reset_inherited_limits(self.spec.open_files);
-        sandbox::enter(&strings.work_dir, self.security.as_ref()).map_err(|(_, error)| error)?;
+        sandbox::enter(c"/", self.security.as_ref()).map_err(|(_, error)| error)?;
         if self.terminal {
             sys::set_controlling_terminal();
         }
         // The command must not outlive the helper. Set the parent-death signal last, because changing the
         // user clears it.
         set_pdeathsig(Signal::SIGKILL)?;
+
+        // The task can turn its working directory into a link to one of these descriptors, which lead to the host.
         sys::close_others(3, None);
-        Ok(())
+        nix::unistd::chdir(strings.work_dir.as_c_str())
     }
 }
 

@@ -22,7 +22,10 @@ use rustix::fs::{XattrFlags, lsetxattr};
 use rustix::io::Errno;
 use tar::{Entry, EntryType};
 
-use super::{Failure, FailureKind, LayerInfo, Message, USER_DATABASE_BYTES_MAX, Unpack, UserDatabases, send};
+use super::{
+    Failure, FailureKind, LayerInfo, Message, USER_DATABASE_BYTES_MAX, Unpack, UnpackedLayer, UserDatabases,
+    send,
+};
 use crate::launch::download;
 use crate::sandbox::idmap::UserNamespace;
 use crate::sandbox::ids::{IdMap, LAYER_OWNER, LargeIds, Owner, RANGE_LEN};
@@ -36,7 +39,7 @@ const OPAQUE_WHITEOUT: &str = ".wh..wh..opq";
 const XATTR_PREFIX: &[u8] = b"SCHILY.xattr.";
 /// What each file and directory counts in addition to its contents.
 const BYTES_PER_ENTRY: u64 = 4_096;
-/// The limit on the headers of one entry, which the `tar` crate keeps in memory, and on trailing padding.
+/// The limit on the headers of one entry, which the `tar` crate keeps in memory.
 const HEADER_BYTES_MAX: u64 = 2 << 20;
 /// The limit on the memory for the paths of a layer. It allows about a million ordinary files.
 const PATH_BYTES_MAX: usize = 160 << 20;
@@ -60,7 +63,7 @@ pub(super) fn probe(dir: &Path) -> io::Result<()> {
 }
 
 /// Unpacks the layer on stdin. The caller must sync it.
-pub(super) fn unpack(request: Unpack) -> io::Result<LayerInfo> {
+pub(super) fn unpack(request: Unpack) -> io::Result<UnpackedLayer> {
     confine(&request)?;
 
     let mut input = Input { bytes: 0, reported_at: Instant::now() };
@@ -75,13 +78,14 @@ pub(super) fn unpack(request: Unpack) -> io::Result<LayerInfo> {
     layer.apply_archive(download::decompress(BufReader::new(&mut input))?)?;
 
     // The digest also covers what follows the archive's end marker.
-    io::copy(&mut input.take(HEADER_BYTES_MAX), &mut io::sink())?;
+    io::copy(&mut input, &mut io::sink())?;
 
     let users = UserDatabases {
         passwd: read_user_database("/etc/passwd")?,
         group: read_user_database("/etc/group")?,
     };
-    Ok(LayerInfo { bytes: layer.bytes, large_ids: layer.large_ids, users })
+    let info = LayerInfo { bytes: layer.bytes, files: layer.paths.len() as u64, large_ids: layer.large_ids };
+    Ok(UnpackedLayer { info, users })
 }
 
 fn confine(request: &Unpack) -> io::Result<()> {
@@ -219,7 +223,7 @@ impl NewLayer {
             EntryType::Fifo => Ok(nix::unistd::mkfifo(path, Mode::empty())?),
             EntryType::Link => {
                 // A link to a file of a lower layer copies that file.
-                let target = normalize(&link_target);
+                let target = resolve_parent(&normalize(&link_target))?;
                 if !self.paths.contains(&target) {
                     self.charge(target.symlink_metadata()?.len())?;
                 }
@@ -326,6 +330,12 @@ fn normalize(path: &Path) -> PathBuf {
         }
     }
     normal
+}
+
+/// Follows the symlinks in all but the last component of a path.
+fn resolve_parent(path: &Path) -> io::Result<PathBuf> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(path.to_owned()) };
+    Ok(parent.canonicalize()?.join(name))
 }
 
 fn is_real_dir(path: &Path) -> bool {

@@ -124,10 +124,12 @@ impl ContainerRoot {
         self.mounts.attach(&system, &credentials.namespace)?;
 
         // The init would only exit with 126 or 127, which looks like a failure of the task.
-        credentials.namespace.run_as_root(|| self.find_program()).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => Error::NotFound(self.program.clone()),
-            io::ErrorKind::PermissionDenied => Error::NotExecutable(self.program.clone()),
-            _ => Error::Root(error),
+        credentials.namespace.run_without_descriptors(|| self.find_program()).map_err(|error| {
+            match error.kind() {
+                io::ErrorKind::NotFound => Error::NotFound(self.program.clone()),
+                io::ErrorKind::PermissionDenied => Error::NotExecutable(self.program.clone()),
+                _ => Error::Root(error),
+            }
         })
     }
 

@@ -82,6 +82,11 @@ impl DetachedMount {
         DetachedMount::new(path, attributes, None, true)
     }
 
+    /// Creates a read-only bind mount of a directory.
+    pub(crate) fn read_only(dir: &Path, mapping: Option<&UserNamespace>) -> io::Result<DetachedMount> {
+        DetachedMount::new(dir, MountAttributes::READ_ONLY, mapping, false)
+    }
+
     /// Copies a tree of mounts with their attributes. Unlike the other constructors, it keeps devices usable.
     pub(crate) fn copy(path: &Path) -> io::Result<DetachedMount> {
         Ok(DetachedMount(sys::open_tree(&CString::new(path.as_os_str().as_bytes())?, true)?))
@@ -198,6 +203,15 @@ impl UserNamespace {
                 "the process was killed, possibly for exceeding the task's memory limit",
             )),
         }
+    }
+
+    /// Like [`UserNamespace::run_as_root`], for work on a tenant's paths once a `/proc` may be visible. The child closes
+    /// its descriptors first, because `/proc/self/fd` would lead through them to the host.
+    pub(crate) fn run_without_descriptors(&self, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.run_as_root(|| {
+            sys::close_others(3, None);
+            work()
+        })
     }
 
     /// Makes this process root in the namespace, with all capabilities there and none on the host.

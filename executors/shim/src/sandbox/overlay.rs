@@ -41,10 +41,7 @@ impl Overlay {
         fs::create_dir(&files)?;
         chown(&files, Some(root.user), Some(root.group))?;
 
-        let open = |layer: &PathBuf| match mapping {
-            Some(mapping) => DetachedMount::mapped(&layer.join(FILES_DIR), mapping),
-            None => DetachedMount::unmapped(&layer.join(FILES_DIR), MountAttributes::NONE),
-        };
+        let open = |layer: &PathBuf| DetachedMount::read_only(&layer.join(FILES_DIR), mapping);
         Ok(Overlay {
             lower: lower.iter().map(open).collect::<Result<_, _>>()?,
             upper: DetachedMount::unmapped(upper, MountAttributes::NONE)?,

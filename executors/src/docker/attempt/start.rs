@@ -240,17 +240,34 @@ impl Attempt {
         let fitting = Box::pin(self.fit_to_image(&mut body, &command, &image_config, &writable));
         self.unless_stopped(fitting).await??;
         if let Some(summary) = summary {
-            let volumes = self.launch.params.volumes.iter().filter(|volume| !volume.read_only);
-            let mut targets: Vec<&str> = volumes.map(|volume| volume.path.as_str()).collect();
-            targets.extend(summary.has_files_in_tmp.then_some("/tmp"));
-            Box::pin(populate::fill_empty(engine, &self.container, &body, &targets, user.owner())).await?;
+            Box::pin(self.fill_empty_volumes(&body, &summary, user)).await?;
         }
 
         engine.create(&self.container, body).await?;
+        self.start_created(endpoint).await
+    }
+
+    async fn fill_empty_volumes(
+        &self,
+        body: &ContainerCreateBody,
+        summary: &Summary,
+        user: User,
+    ) -> Result<(), Error> {
+        let volumes = self.launch.params.volumes.iter().filter(|volume| !volume.read_only);
+        let mut targets: Vec<&str> = volumes.map(|volume| volume.path.as_str()).collect();
+        targets.extend(summary.has_files_in_tmp.then_some("/tmp"));
+
+        // Another task must not start with half of the files.
+        let _only_filler =
+            self.shared.pulls.limits.acquire(&self.launch.params.labels.tenant, "fill", 1).await;
+        Ok(populate::fill_empty(&self.shared.engine, &self.container, body, &targets, user.owner()).await?)
+    }
+
+    async fn start_created(&self, endpoint: EndpointPlan) -> Result<Timestamp, Error> {
         if self.stop_request.borrow().is_some() {
             return Err(Error::Stopped);
         }
-        if let Some(disconnect_timeouts) = &config.disconnect_timeouts {
+        if let Some(disconnect_timeouts) = &self.shared.config.disconnect_timeouts {
             disconnect_timeouts
                 .register(&self.launch, &self.container, None)
                 .map_err(Error::ContainerRecord)?;
@@ -267,7 +284,8 @@ impl Attempt {
         self.attach(endpoint, running).await.map(|()| started)
     }
 
-    /// Reads what the image `id` has to say about its container, if the policy grants the engine to the tenant.
+    /// Reads the image's user databases, and checks whether its `/tmp` has files. Returns `None` unless the policy grants
+    /// the engine to the tenant.
     async fn summarize_if_unrestricted(&self, id: &str) -> Result<Option<Arc<Summary>>, Error> {
         let config = &self.shared.config;
         if !config.policy.docker_engine.tenants.includes(&self.launch.params.labels.tenant) {

@@ -13,6 +13,8 @@ use crate::docker::engine::Engine;
 /// Images used more recently than this are never removed, because the task that needs the image may not have
 /// created its container yet.
 const MIN_IDLE: Duration = Duration::from_secs(600);
+/// The subdirectory with an empty file for each name that last stood for a local build.
+const LOCAL_DIR: &str = "local";
 
 /// Image retention settings.
 #[derive(Debug, Clone)]
@@ -51,11 +53,26 @@ impl ImageConfig {
     /// Starts tracking an image that was just pulled.
     pub(super) fn record_pull(&self, name: &str, image: &PulledImage) {
         let Some(dir) = &self.dir else { return };
-        let recorded = fs::create_dir_all(dir)
-            .and_then(|()| fs::write(dir.join(encoded(name)), serde_json::to_vec(image)?));
+        let _ = fs::remove_file(dir.join(LOCAL_DIR).join(encoded(name)));
+
+        let recorded = fs::create_dir_all(dir).and_then(|()| {
+            berth_durable::write_private_file(&dir.join(encoded(name)), &serde_json::to_vec(image)?)
+        });
         if let Err(error) = recorded {
             tracing::warn!(image = name, %error, "cannot record the pull; the image will not be garbage collected");
         }
+    }
+
+    /// Remembers that a name stands for a local build, for when the agent starts before the engine.
+    pub(super) fn record_local(&self, name: &str) {
+        let Some(dir) = self.dir.as_ref().map(|dir| dir.join(LOCAL_DIR)) else { return };
+        if let Err(error) = fs::create_dir_all(&dir).and_then(|()| File::create(dir.join(encoded(name)))) {
+            tracing::warn!(image = name, %error, "cannot record that the image is local");
+        }
+    }
+
+    pub(in crate::docker) fn was_local(&self, name: &str) -> bool {
+        self.dir.as_ref().is_some_and(|dir| dir.join(LOCAL_DIR).join(encoded(name)).exists())
     }
 
     /// Returns the record of the last pull of `name`, if the image is tracked.

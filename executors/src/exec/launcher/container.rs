@@ -48,7 +48,10 @@ impl<'a> ContainerPlan<'a> {
         Ok(ContainerPlan {
             image,
             command: Command::new(launch, &image.config, has_project)?,
-            user: ImageUser::look_up(&users::requested(launch, &image.config), &image.info.users)?,
+            user: ImageUser::look_up(
+                &users::requested(launch, &image.config),
+                &image.users().map_err(container::Error::Cache)?,
+            )?,
         })
     }
 

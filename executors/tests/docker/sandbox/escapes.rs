@@ -112,6 +112,27 @@ fn symlinks_in_the_image_cannot_redirect_mounts_to_the_host() {
 }
 
 #[test]
+fn symlinks_to_inherited_descriptors_reach_neither_layers_nor_the_host() {
+    let Some(host) = Host::new() else { return };
+    let mut agent = host.start();
+    let link = |layer: Layer, fd| layer.symlink(&format!("fd{fd}"), &format!("/proc/self/fd/{fd}"));
+    host.registry.push("links", "{}", &[Layer::base(), (3..40).fold(Layer::default(), link)]);
+
+    for fd in 3..40 {
+        let mut launch = host.script("links", "true");
+        let source = FileSource::Text(String::new());
+        launch.params.files.push(LaunchFile {
+            path: format!("/fd{fd}/etc/planted"),
+            executable: false,
+            source,
+        });
+        assert!(agent.run(&launch).reason.text().contains("cannot mount"));
+    }
+
+    assert_eq!(agent.output(&host.script("base", "find /etc -name planted")), "");
+}
+
+#[test]
 fn files_in_a_shared_directory_stay_private_to_their_tenant() {
     let Some(mut host) = Host::new() else { return };
     let share = tempfile::tempdir().unwrap();

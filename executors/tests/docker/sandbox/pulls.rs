@@ -49,6 +49,19 @@ fn cache_stands_in_for_an_unreachable_registry_but_not_for_a_denial() {
 }
 
 #[test]
+fn simultaneous_attempts_of_a_run_share_one_lookup() {
+    let Some(host) = Host::new() else { return };
+    let agent = host.start();
+    agent.pull(&host.script("base", "true")).unwrap();
+    let before = host.registry.count_requests("/manifests/");
+
+    let pulls = (0..16).map(|_| agent.executor.pull(&host.script("base", "true")));
+    agent.executor.runtime.block_on(futures_util::future::try_join_all(pulls)).unwrap();
+
+    assert_eq!(host.registry.count_requests("/manifests/"), before + 1);
+}
+
+#[test]
 fn only_layers_that_were_pulled_anonymously_are_shared() {
     let Some(host) = Host::new() else { return };
     let private = Layer::default().file("key", "secret");

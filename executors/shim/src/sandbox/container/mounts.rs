@@ -237,8 +237,8 @@ impl Mounts {
 impl Mount {
     fn attach(&self, users: &UserNamespace) -> io::Result<()> {
         // The mount point is missing if it is inside an earlier mount.
-        if !self.target.exists() {
-            users.run_as_root(|| self.create_target())?;
+        if self.target.canonicalize().is_err() {
+            users.run_without_descriptors(|| self.create_target())?;
         }
 
         let path = self.target.canonicalize()?;

@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use nix::unistd::fchdir;
+use nix::unistd::{fchdir, syncfs};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::sandbox::idmap::DetachedMount;
 use crate::sandbox::ids::Owner;
 
-/// Exists in a volume until the copy is complete, so that the next task repeats an interrupted one.
-const UNFINISHED_MARKER: &str = ".berth-populating";
+/// Holds the copy until it is complete. The next task repeats an interrupted one.
+const STAGING_DIR: &str = ".berth-populating";
 /// How long a task waits for another one that is filling the same volume.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -28,13 +29,27 @@ pub(super) fn fill_if_empty(volume: &DetachedMount, source: &Path, user: Owner) 
     if !needs_files()? {
         return Ok(());
     }
-    let _lock = lock_current_dir()?;
+    let dir = lock_current_dir()?;
     if !needs_files()? {
         return Ok(());
     }
 
-    fs::create_dir_all(UNFINISHED_MARKER)?;
-    copy_entries(source)?;
+    fs::create_dir_all(STAGING_DIR)?;
+    let staged = Path::new(STAGING_DIR);
+    copy_entries(source, staged)?;
+    // The task's `/tmp` does not outlast a power loss anyway.
+    if source != Path::new("/tmp") {
+        syncfs(&dir)?;
+    }
+
+    for entry in fs::read_dir(staged)? {
+        let entry = entry?;
+        match renameat_with(CWD, entry.path(), CWD, entry.file_name(), RenameFlags::NOREPLACE) {
+            // A task has used the volume since an interrupted copy, and its files come first.
+            Err(rustix::io::Errno::EXIST) => {}
+            moved => moved?,
+        }
+    }
 
     // A user other than root keeps the volume, because it could not otherwise write to it.
     let top = fs::metadata(source)?;
@@ -42,11 +57,11 @@ pub(super) fn fill_if_empty(volume: &DetachedMount, source: &Path, user: Owner) 
         lchown(".", Some(top.uid()), Some(top.gid()))?;
     }
     fs::set_permissions(".", top.permissions())?;
-    fs::remove_dir(UNFINISHED_MARKER)
+    fs::remove_dir_all(staged)
 }
 
 fn needs_files() -> io::Result<bool> {
-    Ok(fs::read_dir(".")?.next().is_none() || Path::new(UNFINISHED_MARKER).exists())
+    Ok(fs::read_dir(".")?.next().is_none() || Path::new(STAGING_DIR).exists())
 }
 
 fn lock_current_dir() -> io::Result<File> {
@@ -61,14 +76,14 @@ fn lock_current_dir() -> io::Result<File> {
     Ok(dir)
 }
 
-fn copy_entries(source: &Path) -> io::Result<()> {
+fn copy_entries(source: &Path, destination: &Path) -> io::Result<()> {
     let mut pending = vec![PathBuf::new()];
     while let Some(dir) = pending.pop() {
         for entry in fs::read_dir(source.join(&dir))? {
             let entry = entry?;
             let metadata = entry.metadata()?;
             let target = dir.join(entry.file_name());
-            copy_entry(&entry.path(), &metadata, &target)?;
+            copy_entry(&entry.path(), &metadata, &destination.join(&target))?;
             if metadata.is_dir() {
                 pending.push(target);
             }
