@@ -8,7 +8,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::api::{
-    MemberRole, NodeState, NodeView, NotificationState, NotificationView, PoolView, ServiceView, StatusReply,
+    ExecutorKind, ExecutorStatus, Isolation, MemberRole, NodeState, NodeView, NotificationState,
+    NotificationView, PoolView, ServiceView, StatusReply,
 };
 use berth_types::assignment::Discovery;
 
@@ -288,25 +289,33 @@ fn executors(nodes: &[NodeView], findings: &mut Vec<Finding>) {
         node.facts.iter().flat_map(|facts| &facts.executors).map(|status| (status, &node.name))
     });
     let degraded = statuses.filter(|(status, _)| !status.ready || !status.missing.is_empty());
-    let by_problem = degraded
-        .map(|(status, node)| ((labels::executor(status.kind()), status.ready), (node, &status.detail)));
-    for ((kind, is_ready_now), nodes) in group_by_key(by_problem) {
-        let (check, problem) = if is_ready_now {
-            ("weak_isolation", "has reduced isolation")
-        } else {
-            ("executor_off", "is unavailable")
-        };
+    let by_problem = degraded.map(|(status, node)| {
+        ((labels::executor(status.kind()), executor_problem(status)), (node, &status.detail))
+    });
+    for ((kind, (check, problem)), nodes) in group_by_key(by_problem) {
         let (first, detail) = nodes[0];
-        let remedy = if is_ready_now {
-            format!("run `berth node show {first}` to see what is missing")
-        } else {
-            format!("on {first}: {detail}")
-        };
+        let remedy = format!("see what `berth node show {first}` says is missing: {detail}");
+        let names = format_names("node", nodes.into_iter().map(|(node, _)| node));
         findings.extend(
-            format_names("node", nodes.into_iter().map(|(node, _)| node))
-                .map(|nodes| Finding::note(check, format!("`{kind}` {problem} on {nodes}"), remedy)),
+            names.map(|nodes| Finding::note(check, format!("`{kind}` {problem} on {nodes}"), remedy)),
         );
     }
+}
+
+/// Returns the name of the check that a degraded executor fails, and a description of the problem.
+fn executor_problem(status: &ExecutorStatus) -> (&'static str, &'static str) {
+    if !status.ready {
+        return ("executor_off", "is unavailable");
+    }
+    if status.kind() == ExecutorKind::Container
+        && status.missing().any(|feature| feature == Isolation::Sandbox)
+    {
+        return (
+            "restricted_engine",
+            "falls back to the restricted engine, where images that start as root can fail,",
+        );
+    }
+    ("weak_isolation", "has reduced isolation")
 }
 
 fn settings(status: &StatusReply, findings: &mut Vec<Finding>) {

@@ -91,6 +91,11 @@ impl Error {
         }
     }
 
+    /// Returns `true` if the call got no response.
+    pub(super) fn is_unanswered(&self) -> bool {
+        matches!(self, Error::Broken { .. } | Error::Late { .. })
+    }
+
     /// Returns `true` if a retry would fail in the same way.
     pub(super) fn is_permanent(&self) -> bool {
         matches!(self, Error::Refused { status: 400..500, .. })

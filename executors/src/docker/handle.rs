@@ -8,8 +8,8 @@ use berth_types::image_reference::Reference;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::Shared;
 use super::images::{self, Error, Lookup};
+use super::{Shared, engine};
 use crate::executor::{Health, Launch};
 use crate::images::Resolution;
 
@@ -56,7 +56,8 @@ impl EngineHandle {
 
     /// See [`Lookup::resolve`].
     pub(crate) async fn resolve(&self, launch: &Launch, reference: &Reference) -> Result<Resolution, Error> {
-        Box::pin(Lookup { shared: &self.shared, launch }.resolve(reference)).await
+        let resolved = Box::pin(Lookup { shared: &self.shared, launch }.resolve(reference)).await;
+        self.detect_outage(resolved).await
     }
 
     /// Returns the ID of the image that [`Lookup::local`] finds.
@@ -65,11 +66,25 @@ impl EngineHandle {
         launch: &Launch,
         reference: &Reference,
     ) -> Result<Option<String>, Error> {
-        Ok(Lookup { shared: &self.shared, launch }.local(reference).await?.and_then(|image| image.id))
+        let found = Lookup { shared: &self.shared, launch }.local(reference).await;
+        Ok(self.detect_outage(found).await?.and_then(|image| image.id))
     }
 
     /// See [`images::save`].
     pub(crate) async fn save(&self, id: &str, path: &Path) -> Result<(), Error> {
-        images::save(&self.shared.engine, id, path).await
+        self.detect_outage(images::save(&self.shared.engine, id, path).await).await
+    }
+
+    /// Replaces the error of a call if the engine has died since its last health check, so that the task is placed again.
+    async fn detect_outage<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        let is_suspect = matches!(&result, Err(Error::Engine(error)) if error.is_unanswered());
+        if !is_suspect || self.shared.engine.is_responsive().await {
+            return result;
+        }
+
+        // The task's next attempt must not find an engine that still counts as ready.
+        let is_down = |health: &Health| matches!(health, Health::Unavailable { .. });
+        let _ = timeout(RESTART_TIMEOUT, self.health.clone().wait_for(is_down)).await;
+        Err(engine::Error::Unreachable.into())
     }
 }

@@ -55,7 +55,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         Vec::new()
     });
     if reason.is_success()
-        && let Some(cause) = function::failure(dir, &output)
+        && let Some(cause) = function::failure(dir)
     {
         reason = EndReason::PostconditionFailed(cause.into());
     } else if matches!(reason, EndReason::FailedExit(_))

@@ -6,17 +6,16 @@ use std::path::Path;
 use std::{fs, io};
 
 use berth_shim::TASK_DIR;
-use berth_types::model::OUTPUT_BYTES_MAX;
 
 use super::{Launch, Program};
 
 /// The task file in which the SDK describes the call.
 const CALL_FILE: &str = ".berth-call/call.json";
-/// Starts the line that the SDK's runtime adds to the output when the function has returned.
-const RESULT_KEY: &[u8] = b"berth-result";
 /// Exists next to the output from the start of the SDK's runtime until the function has returned.
 const UNFINISHED_FILE: &str = "unfinished";
-/// The file in an attempt's directory that holds the reason for failing if the output has no result.
+/// The name that the runtime then gives to that file.
+const FINISHED_FILE: &str = "finished";
+/// The file in an attempt's directory that holds the reason for failing if neither of them exists.
 const NOT_CALLED_FILE: &str = "not-called";
 
 /// Records that an attempt must produce a result, if a program of the user's choice is to start the SDK's runtime.
@@ -43,21 +42,16 @@ pub(crate) fn expect_result(launch: &Launch, argv: &[String]) -> io::Result<()> 
 }
 
 /// Returns why the attempt in `dir` has failed although it exited with 0, or `None` if it has not.
-pub(super) fn failure(dir: &Path, output: &[u8]) -> Option<String> {
-    if dir.join(TASK_DIR).join(UNFINISHED_FILE).symlink_metadata().is_ok() {
+pub(super) fn failure(dir: &Path) -> Option<String> {
+    let exists = |name| dir.join(TASK_DIR).join(name).symlink_metadata().is_ok();
+    if exists(UNFINISHED_FILE) {
         return Some("the process exited before its function returned, so it has no result".to_owned());
     }
 
-    // Only the start of a large output is read here, and the result can come later.
-    let is_truncated = output.len() > OUTPUT_BYTES_MAX;
-    if is_truncated || output.split(|byte| *byte == b'\n').any(is_result) {
+    if exists(FINISHED_FILE) {
         return None;
     }
     fs::read_to_string(dir.join(NOT_CALLED_FILE)).ok()
-}
-
-fn is_result(line: &[u8]) -> bool {
-    matches!(line.strip_prefix(RESULT_KEY), Some([b'=' | b'<', ..]))
 }
 
 #[cfg(test)]
@@ -81,14 +75,14 @@ mod tests {
             params: test_launch(Program::Container { image: "etl".to_owned(), command: argv[2..].to_vec() }),
         };
         expect_result(&launch, &argv).unwrap();
-        assert_eq!(failure(dir.path(), b""), None, "an ordinary task needs no result");
+        assert_eq!(failure(dir.path()), None, "an ordinary task needs no result");
 
         let source = FileSource::Text(String::new());
         launch.params.files.push(LaunchFile { path: CALL_FILE.to_owned(), executable: false, source });
         expect_result(&launch, &argv).unwrap();
-        assert!(
-            failure(dir.path(), b"rows=1\n").unwrap().starts_with("the entrypoint `python main.py` exited")
-        );
-        assert_eq!(failure(dir.path(), b"rows=1\nberth-result=null\n"), None);
+        assert!(failure(dir.path()).unwrap().starts_with("the entrypoint `python main.py` exited"));
+
+        fs::create_dir_all(dir.path().join(TASK_DIR).join(FINISHED_FILE)).unwrap();
+        assert_eq!(failure(dir.path()), None);
     }
 }

@@ -17,7 +17,7 @@ use super::Config;
 use crate::container::DEFAULT_CAPABILITIES;
 use crate::docker::{EngineHandle, EngineImageError};
 use crate::exec::ExecExecutor;
-use crate::executor::{Health, ImageFailure, ImageResolver, Launch, ResolvedImage, exit};
+use crate::executor::{Health, ImageFailure, ImageResolver, Isolation, Launch, ResolvedImage, exit};
 use crate::images::access::Access;
 use crate::images::store::{ScratchDir, Store, UnpackedImage};
 use crate::images::{self, InUse, Resolution, TenantLimits, local};
@@ -125,7 +125,11 @@ impl Resolver {
                 Health::Ready { detail, missing }
             }
             (None, Health::Unavailable { .. }, engine) => engine,
-            (Some(obstacle), _, Health::Ready { detail, missing }) => {
+            (Some(obstacle), _, Health::Ready { detail, mut missing }) => {
+                // The tenants without a grant get the restricted engine, on which many images fail.
+                if !self.policy.docker_engine.tenants.is_all() {
+                    missing.insert(Isolation::Sandbox);
+                }
                 Health::Ready { detail: format!("Docker {detail}; no sandbox, because {obstacle}"), missing }
             }
             (Some(obstacle), _, Health::Unavailable { reason }) => Health::Unavailable {

@@ -269,6 +269,9 @@ fn every_task_sees_its_own_limits_and_home() {
         cat memory.max memory/memory.limit_in_bytes cpu.max cpu/cpu.cfs_quota_us 2>/dev/null | cut -d' ' -f1
         grep -qx $$ cgroup.procs memory/cgroup.procs 2>/dev/null || echo another cgroup
         find . -mindepth 2 -type d
+        for name in $(test -d memory && grep -ow 'cpuacct\|cpuset' /proc/self/cgroup); do
+            grep -q " - cgroup .*$name" /proc/self/mountinfo || echo the JVM needs $name
+        done
         test -r /sys/devices/system/cpu/online || echo no processors
         test ! -e /etc/passwd || grep -q ":$(id -u)::$HOME:" /etc/passwd || echo another home
         echo $LANG"#;

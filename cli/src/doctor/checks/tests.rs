@@ -109,6 +109,16 @@ fn lost_node_is_a_problem_unless_drained() {
     let weak = ExecutorStatus { ready: true, missing: vec![1], ..ExecutorStatus::default() };
     let facts = NodeFacts { executors: vec![ExecutorStatus::default(), weak], ..NodeFacts::default() };
     assert_eq!(with(NodeView { facts: Some(facts), ..node("b") }), "executor_off weak_isolation");
+
+    let missing = vec![Isolation::Sandbox.into()];
+    let engine = ExecutorStatus {
+        kind: ExecutorKind::Container.into(),
+        ready: true,
+        missing,
+        ..ExecutorStatus::default()
+    };
+    let facts = NodeFacts { executors: vec![engine], ..NodeFacts::default() };
+    assert_eq!(with(NodeView { facts: Some(facts), ..node("b") }), "restricted_engine");
 }
 
 #[test]

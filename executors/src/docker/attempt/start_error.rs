@@ -86,7 +86,7 @@ impl Error {
     /// Returns `true` if this error suggests that the Docker engine has died since its last health check.
     pub(super) fn is_engine_unresponsive(&self) -> bool {
         let (Error::Engine(error) | Error::Image(images::Error::Engine(error))) = self else { return false };
-        matches!(error, engine::Error::Broken { .. } | engine::Error::Late { .. })
+        error.is_unanswered()
     }
 
     pub(super) fn failure_source(&self) -> FailureSource {

@@ -3,13 +3,30 @@
 use berth_proto::v1;
 use berth_state::State;
 use berth_types::id::AttemptHandle;
+use berth_types::job_spec::SecurityOptions;
 use berth_types::model::{AttemptState, ContainerRuntime, ImagePin};
 use berth_types::reason::EndReason;
 
-/// Follows the name of a task or an instance that has failed on [`ContainerRuntime::RestrictedEngine`].
-pub(super) const RESTRICTIONS: &str = "ran with restrictions, because its node cannot run it in the sandbox: it had an \
-    unprivileged user in place of the image's, another HOME and no capabilities. To lift them, run the agent as root on \
-    Linux 5.19 or later, or name the tenant in `docker_engine` in the node's policy, which amounts to root on the node";
+/// Explains [`ContainerRuntime::RestrictedEngine`] for a task with these settings. The text follows the task's name.
+pub(super) fn describe_restrictions(security: &SecurityOptions) -> String {
+    let user = security.user.map_or("an unprivileged user".to_owned(), |uid| format!("UID {uid}"));
+    let has_privileges = security.privileged || !security.capabilities.is_empty();
+    let capabilities = if has_privileges && security.user == Some(0) {
+        "only the capabilities that `security` gives it"
+    } else {
+        "no capabilities"
+    };
+    let remedy = if has_privileges {
+        "remove `privileged` and `capabilities` from `security`, so that a node with a sandbox can use that"
+    } else {
+        "run the agent as root on Linux 5.19 or later, so that the sandbox can run images (`berth node show` says what is missing)"
+    };
+
+    format!(
+        "ran on the restricted engine: it had {user} in place of the image's user, another HOME and {capabilities}. To lift \
+         this, {remedy}, or name the tenant in `docker_engine` in the node's policy, which amounts to root on the node"
+    )
+}
 
 pub(super) fn image(name: &str, pin: &ImagePin) -> v1::ImageView {
     v1::ImageView {

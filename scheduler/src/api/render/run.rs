@@ -9,7 +9,7 @@ use berth_types::name::pluralize;
 use berth_types::reason::{EndReason, SkipReason};
 
 use super::control;
-use super::image::{RESTRICTIONS, has_failed_restricted, image};
+use super::image::{describe_restrictions, has_failed_restricted, image};
 use super::task::disconnection;
 use crate::api::runs::list::FoundRun;
 
@@ -232,7 +232,9 @@ fn restrictions(state: &State, step: &Step) -> Option<String> {
 
     let mut attempts = (0..step.opened.min(FAILURE_SCAN_MAX))
         .filter_map(|index| state.tables().tasks().get(step.task(index))?.latest_attempt());
-    attempts.any(|attempt| has_failed_restricted(state, attempt)).then(|| RESTRICTIONS.to_owned())
+    attempts
+        .any(|attempt| has_failed_restricted(state, attempt))
+        .then(|| describe_restrictions(&state.task_spec(step).security))
 }
 
 /// Describes the files that a finished step's tasks have left in their copies of the project.

@@ -16,7 +16,7 @@ use berth_types::name::pluralize;
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 
-use super::image::{RESTRICTIONS, digest_and_runtime, has_failed_restricted, image};
+use super::image::{describe_restrictions, digest_and_runtime, has_failed_restricted, image};
 use super::run::instance_name;
 use super::task::node_name;
 use crate::raft_log::admission;
@@ -152,7 +152,7 @@ impl<'a> ServiceSnapshot<'a> {
         let unready = self.status.instances.iter().filter(|instance| !instance.is_ready());
         let mut attempts = unready.flat_map(|instance| self.state.instance_attempts(instance.run));
         let has_failed = attempts.any(|(attempt, _)| has_failed_restricted(self.state, attempt));
-        has_failed.then(|| format!("a failed instance {RESTRICTIONS}"))
+        has_failed.then(|| format!("a failed instance {}", describe_restrictions(&self.task.security)))
     }
 
     fn leader(&self) -> Option<v1::ServiceLeaderView> {

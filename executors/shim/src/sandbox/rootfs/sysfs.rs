@@ -11,7 +11,8 @@ use super::system::DATA_ONLY_FLAGS;
 use crate::cgroup::CgroupSet;
 
 const CGROUP_DIR: &str = "/sys/fs/cgroup";
-const CPUSET_DIR: &str = "/sys/fs/cgroup/cpuset";
+/// The JVM ignores all v1 limits unless its mount table also has these hierarchies.
+const JVM_CONTROLLERS: [&str; 2] = ["cpuacct", "cpuset"];
 /// The v1 controllers that programs read.
 const VISIBLE_CONTROLLERS: [&str; 4] = ["cpu", "cpuacct", "memory", "pids"];
 /// The directories that describe the processors and their memory.
@@ -61,16 +62,19 @@ impl Plan {
             self.bind_per_task(cgroup, &at, Phase::ReadOnly)?;
         }
 
-        // The JVM ignores all v1 limits unless its mount table also has the `cpuset` hierarchy. Tasks share that
-        // cgroup with the agent, so its contents are hidden.
-        if !cgroups.v1.is_empty()
-            && let Some(cpuset) = own_cpuset()
-        {
-            let at = self.staged_path(Path::new(CPUSET_DIR))?;
+        if cgroups.v1.is_empty() {
+            return Ok(());
+        }
+
+        // The task shares these cgroups with the agent, so their contents are hidden.
+        for controller in JVM_CONTROLLERS.into_iter().filter(|name| !cgroups.v1.contains_key(*name)) {
+            let Some(cgroup) = inherited_cgroup(controller) else { continue };
+            let dir = top.join(controller);
+            let at = self.staged_path(&dir)?;
             self.root
                 .read_only
-                .extend([MountOp::Dir(at.clone()), MountOp::Bind { from: c_string(&cpuset)?, at }]);
-            self.cover(Path::new(CPUSET_DIR))?;
+                .extend([MountOp::Dir(at.clone()), MountOp::Bind { from: c_string(&cgroup)?, at }]);
+            self.cover(&dir)?;
         }
         Ok(())
     }
@@ -81,9 +85,12 @@ impl Plan {
     }
 }
 
-/// Returns the directory of this process's v1 `cpuset` cgroup, if it has one.
-fn own_cpuset() -> Option<PathBuf> {
+/// Returns the directory of this process's cgroup, if the controller has a v1 hierarchy to itself.
+fn inherited_cgroup(controller: &str) -> Option<PathBuf> {
     let memberships = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let (_, path) = memberships.lines().find_map(|line| line.split_once(":cpuset:/"))?;
-    [Path::new(CPUSET_DIR).join(path), CPUSET_DIR.into()].into_iter().find(|dir| dir.exists())
+    let separator = format!(":{controller}:/");
+    let (_, path) = memberships.lines().find_map(|line| line.split_once(&separator))?;
+
+    let hierarchy = Path::new(CGROUP_DIR).join(controller);
+    [hierarchy.join(path), hierarchy].into_iter().find(|dir| dir.exists())
 }

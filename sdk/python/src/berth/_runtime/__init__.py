@@ -23,6 +23,8 @@ CALL_FILE = f"{DIRECTORY}/call.json"
 SKIP_EXIT_CODE = 219
 _UNFINISHED = "unfinished"
 """A file next to the output until there is a result. The agent fails a task that leaves it there."""
+_FINISHED = "finished"
+"""The file's name after that. It shows the agent that an image's entrypoint has run this module."""
 _SLOW_IMPORT_SECONDS = 0.3
 """The CPU time from which an import is worth preloading."""
 _STOP_SIGNALS = ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
@@ -122,7 +124,7 @@ def _run(root: str, task_dir: str) -> None:
         lines += output_lines(result, files.decode(call["derived"]), files)
     with open(output_path, "ab") as output:
         output.write("".join(f"\n{line}" for line in [*lines, ""]).encode())
-    os.unlink(f"{task_dir}/{_UNFINISHED}")
+    os.rename(f"{task_dir}/{_UNFINISHED}", f"{task_dir}/{_FINISHED}")
 
 
 def _suggest_preload(modules: set[str], seconds: float) -> None:

@@ -78,7 +78,14 @@ pub(super) fn users() -> Vec<(&'static str, Image)> {
                 "/root-id -u; /root-id -ru",
             ),
         ),
-        ("su", shell(&[], json!({}), "adduser -D new; su new -c 'id; touch ~/file'; chroot / true")),
+        (
+            "su",
+            shell(
+                &[],
+                json!({}),
+                "echo new:x:2000:2000::/tmp:/bin/sh >> /etc/passwd; su new -c 'id; touch ~/file'; chroot / true",
+            ),
+        ),
         (
             "dropped-user",
             shell(

@@ -1,7 +1,7 @@
 //! What a node's settings and privileges mean for its containers.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
 
 use anyhow::ensure;
 use berth_types::model::ContainerRuntime;
@@ -9,7 +9,9 @@ use serde_json::json;
 
 use super::{RUNTIMES, docker, kinds, with_fixture};
 use crate::cli::command_line::check_output;
+use crate::docker::containers::wait_for_engine;
 use crate::harness::programs;
+use crate::harness::waiting::eventually;
 
 const NOBODY: u32 = 65_534;
 
@@ -72,6 +74,7 @@ fn failure_on_the_restricted_engine_is_explained() {
         // The sandbox cannot provide this capability.
         let grant = [("BERTH_POLICY_CAPABILITIES", r#"[{ name = "SYS_NICE" }]"#.to_owned())];
         fixture.restart_agent(ContainerRuntime::RestrictedEngine, &grant).await?;
+        wait_for_engine(fixture.cluster, true).await?;
 
         let run = fixture.start(&[json!({ "name": "root", "container": { "image": image }, "security": { "capabilities": "SYS_NICE" } })])?;
         let explanation = ["unprivileged user", "`docker_engine`"];
@@ -124,6 +127,50 @@ tasks:
         check_output(&output, 0, &[])?;
         let left = Vec::from_iter(fs::read_dir(&tmp)?);
         ensure!(left.is_empty(), "{left:?}");
+        Ok(())
+    });
+}
+
+/// This is the pattern of CVE-2024-21626.
+#[test]
+fn exec_does_not_follow_the_working_directory_through_an_inherited_descriptor() {
+    with_fixture(async |fixture| {
+        fixture.use_runtime(ContainerRuntime::Sandbox).await?;
+        let image = fixture.registry.push("app", &kinds::shell(&[], json!({ "WorkingDir": "/app" }), ""))?;
+
+        // Each task replaces its working directory with a link to a second link, which the test then changes.
+        let link = fixture.cluster.directory("links")?.join("link");
+        let command =
+            json!(["sh", "-ec", "dir=$PWD; cd /; rmdir $dir; ln -s $0 $dir; echo ready; sleep 200", link]);
+        let run = fixture.start(&[
+            json!({ "name": "container", "container": { "image": image, "command": command } }),
+            json!({ "name": "process", "exec": { "command": command } }),
+        ])?;
+
+        let host_file = tempfile::NamedTempFile::new()?;
+        let probe = format!(
+            "test -e {}{} && echo outside || echo inside",
+            "../".repeat(20),
+            host_file.path().display()
+        );
+        for task in ["container", "process"] {
+            eventually("the link", || Ok(fixture.output(&run, task)? == "ready\n")).await?;
+            let probe_from = |target: &str| {
+                symlink(target, &link)?;
+                let output = fixture.cluster.berth(&["exec", &run, task, "--", "sh", "-c", &probe])?;
+                fs::remove_file(&link)?;
+                anyhow::Ok(String::from_utf8(output.stdout)?)
+            };
+
+            assert_eq!(probe_from("/etc")?, "inside\n");
+            for descriptor in 3..20 {
+                assert_ne!(
+                    probe_from(&format!("/proc/self/fd/{descriptor}"))?,
+                    "outside\n",
+                    "{task}: {descriptor}"
+                );
+            }
+        }
         Ok(())
     });
 }

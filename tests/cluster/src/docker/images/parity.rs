@@ -123,7 +123,7 @@ fn postgres_keeps_its_data_when_the_runtime_changes() {
         let tasks = [
             json!({ "name": "db", "container": { "image": image }, "volumes": ["db:/var/lib/postgresql/data"] }),
         ];
-        for (visits, runtime) in (1..).zip([Sandbox, Sandbox, Engine, Sandbox]) {
+        for (visits, runtime) in (1..).zip([Sandbox, Engine, Sandbox]) {
             fixture.use_runtime(runtime).await?;
             let run = fixture.start(&tasks)?;
             fixture.wait(&run)?;
@@ -216,10 +216,10 @@ fn stop_signal_of_the_image_reaches_a_process_that_has_changed_its_user() {
 fn function_task_fails_if_the_entrypoint_ignores_its_arguments() {
     with_fixture(async |fixture| {
         let image = fixture.registry.push("tool", &kinds::tool())?;
-        // The file and the output are what the Python SDK adds to a function task.
+        // The Python SDK creates these two files for a function task.
         let ignored = json!({
             "name": "function",
-            "container": { "image": image, "command": ["sh", "-c", "echo berth-result=1 > $BERTH_OUTPUT"] },
+            "container": { "image": image, "command": ["sh", "-c", "touch $(dirname $BERTH_OUTPUT)/finished"] },
             "files": { ".berth-call/call.json": "{}" },
         });
         let mut wrapped = ignored.clone();

@@ -138,7 +138,9 @@ impl Registry {
         let root = tempfile::tempdir_in(&self.dir)?;
         let pack =
             "tar --xattrs --numeric-owner --sort=name -cf ../layer.tar $(ls -A); gzip -1kf ../layer.tar";
-        stdout(Command::new("sh").args(["-ec", &format!("{PRELUDE}{script}\n{pack}")]).current_dir(&root))?;
+        stdout(
+            Command::new("sh").args(["-ec", &format!("{PRELUDE}({script}\n)\n{pack}")]).current_dir(&root),
+        )?;
 
         let diff_id = digest(&fs::read(self.dir.path().join("layer.tar"))?);
         let descriptor = self.push_blob(LAYER_TYPE, &fs::read(self.dir.path().join("layer.tar.gz"))?)?;
