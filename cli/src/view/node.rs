@@ -219,9 +219,9 @@ mod tests {
         cpu         1.5      4
         memory    1.5Gi    8Gi
 
-        EXECUTOR  STATE                         DETAIL
-        exec      ready, without pid namespace  cgroup v2, no pid namespace
-        docker    unavailable                   no engine at /var/run/docker.sock
+        EXECUTOR   STATE                         DETAIL
+        exec       ready, without pid namespace  cgroup v2, no pid namespace
+        container  unavailable                   no engine at /var/run/docker.sock
 
         ATTRIBUTE       VALUE
         kernel.version  6.8.0

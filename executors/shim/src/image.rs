@@ -103,6 +103,8 @@ pub struct ImageConfig {
     pub work_dir: String,
     /// A name such as `SIGQUIT`, or a number.
     pub stop_signal: String,
+    /// The paths of `VOLUME` instructions, which need not exist in any layer.
+    pub volumes: Vec<PathBuf>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

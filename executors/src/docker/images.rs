@@ -310,6 +310,8 @@ pub(super) fn defaults(config: bollard::models::ImageConfig) -> ImageConfig {
         command: config.cmd.unwrap_or_default(),
         work_dir: config.working_dir.unwrap_or_default(),
         stop_signal: config.stop_signal.unwrap_or_default(),
+        // The engine creates these itself.
+        volumes: Vec::new(),
     }
 }
 

@@ -46,7 +46,7 @@ fn renders_a_task() {
         "large_outputs": {}, "output_files": [], "delay_ms": null,
         "attempts": [{
             "number": 0, "node": "", "state": "ended", "placed_ms": u64::MAX, "started_ms": null, "ended_ms": null,
-            "memory_peak_bytes": null, "cpu_ms": 0, "preemption": null, "ports": { "http": 8080 }, "progress": null,
+            "memory_peak_bytes": null, "cpu_ms": 0, "preemption": null, "image_digest": null, "runtime": null, "ports": { "http": 8080 }, "progress": null,
             "reason": { "kind": "failed", "text": "failed(exit code 3)", "exit_code": 3, "signal": null },
         }],
     });

@@ -2,6 +2,7 @@
 //! documents differ from the OCI's only in their media types.
 
 use std::io::Read;
+use std::path::Path;
 
 use oci_spec::image::{Arch, Descriptor, ImageConfiguration, ImageIndex, ImageManifest, Os};
 use serde::de::DeserializeOwned;
@@ -50,6 +51,9 @@ pub(super) fn assemble(
     }
 
     let defaults = config.config().clone().unwrap_or_default();
+    let mut volumes =
+        Vec::from_iter(defaults.volumes().iter().flatten().map(|path| Path::new("/").join(path)));
+    volumes.sort();
     let config = ImageConfig {
         user: defaults.user().clone().unwrap_or_default(),
         env: defaults.env().clone().unwrap_or_default(),
@@ -57,6 +61,7 @@ pub(super) fn assemble(
         command: defaults.cmd().clone().unwrap_or_default(),
         work_dir: defaults.working_dir().clone().unwrap_or_default(),
         stop_signal: defaults.stop_signal().clone().unwrap_or_default(),
+        volumes,
     };
     Ok(Image { digest, config, layers })
 }

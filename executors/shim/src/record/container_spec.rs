@@ -23,6 +23,8 @@ pub struct ContainerSpec {
     pub work_dir: PathBuf,
     /// The init's executable and the task's files.
     pub files: Vec<FileMount>,
+    /// The image's volumes. They are plain directories, unless the task mounts something there.
+    pub image_volumes: Vec<PathBuf>,
     pub tmpfs: Vec<PathBuf>,
     /// The size of `/dev/shm` in bytes. If `None`, only the task's memory limits it.
     pub shared_memory: Option<u64>,

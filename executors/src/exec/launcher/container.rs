@@ -124,6 +124,7 @@ impl<'a> ContainerPlan<'a> {
             program: command.words[0].clone(),
             work_dir: command.work_dir,
             files,
+            image_volumes: image.config.volumes.clone(),
             tmpfs,
             shared_memory: options.shared_memory,
             address,

@@ -9,5 +9,5 @@ tasks:
     resources: { cpu: -1, memory: 512 }
     timeout: 30
   - name: extract
-    dokcer: { image: "x" }
+    contianer: { image: "x" }
     env: { DB_PASSWORD: "hunter2hunter2" }

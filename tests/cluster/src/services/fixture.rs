@@ -56,7 +56,7 @@ pub(super) fn with_tenant(
     }
 }
 
-/// Like [`with_tenant`], with the Docker executor.
+/// Like [`with_tenant`], with containers on the Docker engine. Those in the sandbox are networked like `exec` tasks.
 pub(super) fn with_containers(
     site: fn() -> Result<Option<Arc<Lease>>>,
     test: impl AsyncFnOnce(&mut Tenant) -> Result<()> + Send,

@@ -66,6 +66,7 @@ impl Site {
             self.hosts.daemon_env.extend([
                 ("BERTH_AGENT_EXECUTORS", "exec,container".into()),
                 ("BERTH_AGENT_DOCKER_SOCKET", host.trim_start_matches("unix://").into()),
+                ("BERTH_POLICY_DOCKER_ENGINE", "true".into()),
                 ("BERTH_POLICY_IMAGES", r#"[{ name = "berth-*" }]"#.into()),
             ]);
         }

@@ -35,6 +35,7 @@ pub(super) struct Mounts {
     list: Vec<Mount>,
     user: Owner,
     work_dir: PathBuf,
+    image_volumes: Vec<PathBuf>,
     hostname: Option<String>,
 }
 
@@ -73,6 +74,7 @@ impl Mounts {
             list: Vec::new(),
             user: container.user,
             work_dir: container.work_dir.clone(),
+            image_volumes: container.image_volumes.clone(),
             hostname: sandbox.hostname.clone(),
         };
         mounts.add_task_dirs(spec, dir, ids)?;
@@ -224,6 +226,9 @@ impl Mounts {
         }
 
         // Docker provides these files too. An image that is in their way runs without them.
+        for dir in &self.image_volumes {
+            let _ = fs::create_dir_all(dir);
+        }
         let _ = fs::remove_file("/etc/mtab");
         let _ = symlink("/proc/mounts", "/etc/mtab");
         if let Some(hostname) = &self.hostname {

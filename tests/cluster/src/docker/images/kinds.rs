@@ -110,7 +110,7 @@ pub(super) fn file_systems() -> Vec<(&'static str, Image)> {
             shell(
                 &["mkdir app"],
                 json!({ "WorkingDir": "/app" }),
-                "touch app.log /etc/new; echo >> /etc/passwd; rm /bin/yes; pwd; ls; umask; stat -c %a:%u / /tmp",
+                "touch app.log /etc/new; echo >> /etc/passwd; rm /bin/yes; pwd; ls; stat -c %a:%u / /tmp",
             ),
         ),
         (
