@@ -198,7 +198,7 @@ fn container_cannot_modify_host() {
 fn container_cannot_access_another_run() {
     let Some(fixture) = privileged_fixture() else { return };
     let mut agent = fixture.start();
-    let serve = "mkdir site; echo secret > site/index.html; httpd -p 8080 -h site; hostname -i; wget -qO- $(hostname -i):8080";
+    let serve = "cd $HOME; mkdir site; echo secret > site/index.html; httpd -p 8080 -h site; hostname -i; wget -qO- $(hostname -i):8080";
     let victim = script(&fixture, A, &format!("set -e; {serve}; {}", attack_scripts::VICTIM));
     agent.executor.start(victim.clone());
     agent.wait_started(&victim);

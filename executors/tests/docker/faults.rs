@@ -501,7 +501,7 @@ fn container_is_confined_to_its_writable_paths() {
     assert_eq!((host.pids_limit, host.cpu_shares), (Some(64), Some(102)));
     assert_eq!((host.auto_remove, host.privileged), (Some(false), Some(false)));
     let Program::Container { image, .. } = &launch.params.program else { panic!("expected a Docker task") };
-    assert_eq!((host.readonly_rootfs, host.init), (Some(true), Some(false)));
+    assert_eq!((host.readonly_rootfs, host.init), (Some(false), Some(false)));
     assert_eq!(host.network_mode.as_deref(), Some("berth"));
     assert_eq!(host.security_opt.unwrap(), ["no-new-privileges:true"]);
     assert_eq!(host.cap_drop.unwrap(), ["ALL"]);

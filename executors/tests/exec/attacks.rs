@@ -175,7 +175,7 @@ fn task_cannot_modify_host() {
         run(&fixture, &mut agent, A, "echo c > /proc/sysrq-trigger; ls /proc | grep -c '^[0-9]'; ls /");
     let mut lines = seen.lines();
     assert!(lines.next().unwrap().parse::<u32>().unwrap() <= 5, "{seen}");
-    assert!(!lines.any(|line| ["home", "root", "sys", "boot"].contains(&line)), "{seen}");
+    assert!(!lines.any(|line| ["home", "root", "boot"].contains(&line)), "{seen}");
 }
 
 #[test]

@@ -276,7 +276,7 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.agent.v1.Agents/RecoverAttempts", None),
         ("berth.agent.v1.Agents/ShipLogs", None),
         ("berth.agent.v1.Agents/Routes", None),
-        ("berth.agent.v1.Agents/PinImage", None),
+        ("berth.agent.v1.Agents/PinImage", Some(ErrorCode::Unspecified)),
         ("berth.agent.v1.Agents/RunDirOwners", None),
         ("berth.agent.v1.Agents/UnusedRunDirs", None),
         // These handlers reject the request without error details.
