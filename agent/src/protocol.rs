@@ -6,6 +6,7 @@ use berth_types::command::AttemptReport;
 use berth_types::id::{AttemptHandle, ClusterId, EntryId, JournalId, NodeEpoch};
 use berth_types::model::{HealthStatus, NodeFacts};
 use berth_types::time::{Millis, Timestamp};
+use serde::{Deserialize, Serialize};
 
 pub use berth_proto::agent::rejected::Code as RefusalCode;
 pub use berth_types::assignment::{Assignment, Intent, Launch, Program};
@@ -62,7 +63,7 @@ pub struct Hello {
 
 /// The highest cluster epoch, Raft term and node registration that the agent has seen. Messages with lower
 /// values are rejected.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct HighestFence {
     /// The cluster that the agent belongs to; `None` until a leader first accepts the agent.
     pub cluster: Option<ClusterId>,

@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use serde::{Deserialize, Serialize};
 
 use crate::process::read_small;
-use crate::record::format::Fields;
 
 #[cfg(test)]
 mod tests;
@@ -24,7 +24,7 @@ mod tests;
 pub const SLOT_SUFFIX: &str = ".slot";
 
 /// The cgroups of one task. Empty if the node cannot create any.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CgroupSet {
     /// The cgroup in the v2 hierarchy.
     pub unified: Option<PathBuf>,
@@ -238,23 +238,6 @@ impl CgroupSet {
         let stat = fs::read_to_string(self.file("memory", "memory.stat", "memory.stat")).unwrap_or_default();
         let unreclaimable_memory = unreclaimable_memory(|key| parse_counter(&stat, key));
         LiveUsage { usage: self.usage(), unreclaimable_memory, throttled_us, io: io.as_deref().map(io_bytes) }
-    }
-
-    /// Writes the cgroup paths to the fields of an on-disk record.
-    pub(crate) fn write_fields(&self, fields: &mut Fields) {
-        fields.put_optional("unified", self.unified.as_ref().map(|path| path.display()));
-        for (controller, path) in &self.v1 {
-            fields.put("v1", format_args!("{controller} {}", path.display()));
-        }
-    }
-
-    /// Reads the cgroup paths from the fields of an on-disk record.
-    pub(crate) fn from_fields(fields: &Fields) -> CgroupSet {
-        let v1 = fields.all("v1").filter_map(|line| line.split_once(' '));
-        CgroupSet {
-            unified: fields.all("unified").next().map(PathBuf::from),
-            v1: v1.map(|(controller, path)| (controller.to_owned(), path.into())).collect(),
-        }
     }
 
     /// Kills all processes atomically through `cgroup.kill` (Linux 5.14). Returns false if that is

@@ -10,8 +10,10 @@
 
 use std::io::{self, Read};
 
+use serde::{Deserialize, Serialize};
+
 use crate::log::Stream;
-use crate::record::{Error, Fields, Record};
+use crate::record::Record;
 
 pub(crate) use helper::serve;
 
@@ -26,14 +28,14 @@ pub const HEADER_LEN: usize = 5;
 pub const BODY_MAX: usize = 1 << 20;
 
 /// The size of a terminal, in characters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resize {
     pub rows: u16,
     pub columns: u16,
 }
 
 /// The command to run in an exec session.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecSpec {
     /// The program and its arguments.
     pub command: Vec<String>,
@@ -138,29 +140,6 @@ fn malformed() -> io::Error {
 
 impl Record for ExecSpec {
     const KIND: &'static str = "visit";
-
-    fn fields(&self) -> Fields {
-        let mut fields = Fields::default();
-        for argument in &self.command {
-            fields.put("arg", argument);
-        }
-        for (key, value) in &self.environment {
-            fields.put("env", format_args!("{key}={value}"));
-        }
-        fields.put_optional("rows", self.terminal.map(|size| size.rows));
-        fields.put_optional("columns", self.terminal.map(|size| size.columns));
-        fields
-    }
-
-    fn from_fields(fields: &Fields) -> Result<Self, Error> {
-        let environment = fields.all("env").filter_map(|line| line.split_once('='));
-        let size = fields.get("rows")?.zip(fields.get("columns")?);
-        Ok(ExecSpec {
-            command: fields.all("arg").map(str::to_owned).collect(),
-            environment: environment.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
-            terminal: size.map(|(rows, columns)| Resize { rows, columns }),
-        })
-    }
 }
 
 #[cfg(test)]

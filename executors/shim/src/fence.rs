@@ -14,9 +14,10 @@ use std::time::Duration;
 use std::{io, thread};
 
 use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
 
 use crate::process::{Pidfd, Process, boot_id};
-use crate::record::{Error, Fields, Record};
+use crate::record::Record;
 use crate::{SHIM, clock};
 
 /// Runs the shim as a watchdog. Followed by the directory of a fence.
@@ -34,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long [`FENCED_FILE`] may delay the kill.
 const DISK_TIMEOUT: Duration = Duration::from_millis(100);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deadline {
     /// The session that holds the lock.
     pub session: u64,
@@ -43,7 +44,7 @@ pub struct Deadline {
 }
 
 /// The fence of one task. Its state is in files, which successive proxies share.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Fence {
     tenant: String,
     init: Process,
@@ -58,7 +59,7 @@ pub struct FenceGuard {
     _lock: File,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 struct FenceRecord {
     fence: Fence,
     deadline: Option<Deadline>,
@@ -217,32 +218,6 @@ impl FenceRecord {
 
 impl Record for FenceRecord {
     const KIND: &'static str = "fence";
-
-    fn fields(&self) -> Fields {
-        let mut fields = Fields::default();
-        fields.put("tenant", &self.fence.tenant);
-        fields.put("init_pid", self.fence.init.pid);
-        fields.put("init_start", self.fence.init.start_ticks);
-        fields.put("boot", &self.fence.boot_id);
-        fields.put("dir", self.fence.attempt_dir.display());
-        fields.put_optional("session", self.deadline.map(|deadline| deadline.session));
-        fields.put_optional("at", self.deadline.map(|deadline| deadline.at_ms));
-        fields
-    }
-
-    fn from_fields(fields: &Fields) -> Result<Self, Error> {
-        let init = Process { pid: fields.require("init_pid")?, start_ticks: fields.require("init_start")? };
-        let deadline = fields.get("session")?.zip(fields.get("at")?);
-        Ok(FenceRecord {
-            fence: Fence {
-                tenant: fields.require("tenant")?,
-                init,
-                boot_id: fields.require("boot")?,
-                attempt_dir: fields.require("dir")?,
-            },
-            deadline: deadline.map(|(session, at_ms)| Deadline { session, at_ms }),
-        })
-    }
 }
 
 /// Takes a flock(2) lock. Returns `None` if someone else holds it.

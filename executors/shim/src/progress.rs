@@ -8,11 +8,12 @@ use std::collections::VecDeque;
 use std::fs;
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::clock;
 use crate::launch::secrets::SecretValues;
-use crate::record::{Error, Fields, Record};
+use crate::record::Record;
 
 pub use marks::MarkerScanner;
 pub use notify::Notified;
@@ -45,7 +46,7 @@ const RATE_WINDOW_MS: u64 = 60_000;
 const SAMPLE_INTERVAL_MS: u64 = 2_000;
 
 /// The current progress of a task.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     pub done: u64,
     /// The total amount of work, or `None` if it is unknown.
@@ -66,35 +67,6 @@ pub struct Progress {
 
 impl Record for Progress {
     const KIND: &'static str = "progress";
-
-    fn fields(&self) -> Fields {
-        let mut fields = Fields::default();
-        fields.put("done", self.done);
-        fields.put_optional("total", self.total);
-        fields.put("unit", &self.unit);
-        fields.put("note", &self.note);
-        fields.put_optional("remote_job", self.remote_job.as_ref());
-        for (name, value) in &self.metrics {
-            fields.put("metric", format_args!("{name}={value}"));
-        }
-        fields.put_optional("per_1000_s", self.per_1000_s);
-        fields.put("changed", self.changed_ms);
-        fields
-    }
-
-    fn from_fields(fields: &Fields) -> Result<Self, Error> {
-        let metrics = fields.all("metric").filter_map(|line| line.split_once('='));
-        Ok(Progress {
-            done: fields.require("done")?,
-            total: fields.get("total")?,
-            unit: fields.get("unit")?.unwrap_or_default(),
-            note: fields.get("note")?.unwrap_or_default(),
-            remote_job: fields.get("remote_job")?,
-            metrics: metrics.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
-            per_1000_s: fields.get("per_1000_s")?,
-            changed_ms: fields.require("changed")?,
-        })
-    }
 }
 
 impl Progress {

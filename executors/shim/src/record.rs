@@ -6,7 +6,7 @@
 pub use container_spec::{ContainerSpec, FileMount, PortForward};
 pub use disconnect::{Contact, ContainerTimeout};
 pub use exit::{ExitRecord, FailureSource, LogEnds, Outcome};
-pub use format::{Error, Fields, Record};
+pub use format::{Error, Record};
 pub use launch_spec::{
     BuildSpec, DisconnectSpec, FileSource, FileSpec, LaunchSpec, LogSizes, Part, PreloadSpec, StopSpec,
 };

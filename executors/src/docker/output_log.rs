@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 use berth_shim::launch::secrets::SecretValues;
 use berth_shim::log::{LOG_DIR, Stream, Writer};
 use berth_shim::progress::{MarkerScanner, Tracker};
-use berth_shim::record::{Error as RecordError, Fields, LogEnds, LogSizes, Record};
+use berth_shim::record::{LogEnds, LogSizes, Record};
 use bollard::container::LogOutput;
 use bollard::query_parameters::LogsOptions;
 use futures_util::StreamExt;
+use serde::{Deserialize, Serialize};
 use tokio::net::UnixDatagram;
 use tokio::time::{sleep, timeout};
 
@@ -211,7 +212,7 @@ async fn readable(socket: Option<&UnixDatagram>) -> &UnixDatagram {
 }
 
 /// A message's timestamp and its start offset in the stream.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Position {
     /// The engine's timestamp of the message, in nanoseconds since the epoch; 0 before the first message.
     time: i64,
@@ -279,29 +280,11 @@ fn split(message: &[u8]) -> (Option<i64>, &[u8]) {
 }
 
 /// The on-disk positions of both streams.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 struct Cursor([Position; 2]);
 
 impl Record for Cursor {
     const KIND: &'static str = "engine-log";
-
-    fn fields(&self) -> Fields {
-        let mut fields = Fields::default();
-        let [stdout, stderr] = self.0;
-        fields.put("stdout_time", stdout.time);
-        fields.put("stdout_offset", stdout.offset);
-        fields.put("stderr_time", stderr.time);
-        fields.put("stderr_offset", stderr.offset);
-        fields
-    }
-
-    fn from_fields(fields: &Fields) -> Result<Self, RecordError> {
-        let stdout =
-            Position { time: fields.require("stdout_time")?, offset: fields.require("stdout_offset")? };
-        let stderr =
-            Position { time: fields.require("stderr_time")?, offset: fields.require("stderr_offset")? };
-        Ok(Cursor([stdout, stderr]))
-    }
 }
 
 #[cfg(test)]

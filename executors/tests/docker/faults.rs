@@ -19,9 +19,7 @@ use berth_shim::clock;
 use berth_shim::log::{Chunk, LOG_DIR, Reader, Stream, UNKNOWN_GAP};
 use berth_shim::process::{Process, boot_id};
 use berth_shim::progress::Progress;
-use berth_shim::record::{
-    Contact, EXIT_FILE, Error as RecordError, ExitRecord, Fields, LogEnds, LogSizes, Record,
-};
+use berth_shim::record::{Contact, EXIT_FILE, ExitRecord, LogEnds, LogSizes, Record};
 use berth_types::assignment::Volume;
 use berth_types::id::{ClusterId, NodeEpoch};
 use berth_types::job_spec::{Container, Network, Port};
@@ -421,25 +419,12 @@ fn recovers_exit_status_of_container_that_exited_unobserved() {
     }
 }
 
-/// A `container.rec` as written during a previous boot.
-struct PreviousBootRecord {
-    container: String,
-}
+/// The body of a `container.rec`.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct ContainerRecord(serde_json::Value);
 
-impl Record for PreviousBootRecord {
+impl Record for ContainerRecord {
     const KIND: &'static str = "container";
-
-    fn fields(&self) -> Fields {
-        let mut fields = Fields::default();
-        fields.put("container", &self.container);
-        fields.put("boot", "e7c6a1d2-0000-4000-8000-000000000000");
-        fields.put("started", 1_700_000_000_000_u64);
-        fields
-    }
-
-    fn from_fields(fields: &Fields) -> Result<Self, RecordError> {
-        Ok(PreviousBootRecord { container: fields.require("container")? })
-    }
 }
 
 #[test]
@@ -453,7 +438,9 @@ fn container_stopped_by_reboot_is_reported_as_lost() {
     kill(&fixture, &launch);
     wait_for("the kill", || !is_running(&fixture, &launch));
     let record = launch.dir.join("container.rec");
-    let rewritten = PreviousBootRecord::read(&record).unwrap().unwrap();
+    let mut rewritten = ContainerRecord::read(&record).unwrap().unwrap();
+    rewritten.0["boot_id"] = "e7c6a1d2-0000-4000-8000-000000000000".into();
+    rewritten.0["started"] = 1_700_000_000_000_u64.into();
     rewritten.write(&record).unwrap();
 
     let mut restarted = fixture.start();

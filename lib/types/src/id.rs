@@ -5,13 +5,15 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
 use crate::encoding::canonical::{Canonical, canonical};
 use crate::encoding::stored::{self, Reader, Stored, Writer};
 
 macro_rules! handle {
     ($(#[$doc:meta])* $name:ident($int:ty)) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub struct $name(pub $int);
 
         impl fmt::Debug for $name {
@@ -99,7 +101,7 @@ pub struct EntryId {
 }
 
 /// Identifies one registration of a node's agent. It is the log index of the registration.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct NodeEpoch(pub u64);
 
 canonical!(NodeEpoch(_));
@@ -119,7 +121,7 @@ pub struct RequestId(pub u128);
 pub struct RunId(pub u128);
 
 /// Identifies a cluster. It is assigned together with the initial membership.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
 /// The hash of a token's secret: 16 bytes of BLAKE3.
@@ -127,7 +129,7 @@ pub struct ClusterId(pub u128);
 pub struct TokenHash(pub u128);
 
 /// Identifies the journal of an agent's data directory; a wiped directory gets a new one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct JournalId(pub u128);
 
 /// Crockford's Base32 in lowercase. It omits i, l, o and u so that IDs can be read aloud.

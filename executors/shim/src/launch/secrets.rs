@@ -11,9 +11,11 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
+
 use crate::launch::run_dir::chown_to;
 use crate::record::Part;
-use crate::record::format::{Error, Fields, Record};
+use crate::record::format::Record;
 
 /// Secret values shorter than this many bytes are not masked.
 const MASK_MIN_LEN: usize = 4;
@@ -26,7 +28,7 @@ const FILES: &str = "files";
 const ENVIRONMENT: &str = "environment";
 
 /// A task's secrets as `(name, value)` pairs.
-#[derive(Clone, PartialEq, Eq, Default)]
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SecretValues(pub Vec<(String, String)>);
 
 impl std::fmt::Debug for SecretValues {
@@ -37,20 +39,6 @@ impl std::fmt::Debug for SecretValues {
 
 impl Record for SecretValues {
     const KIND: &'static str = "secrets";
-
-    fn fields(&self) -> Fields {
-        let mut fields = Fields::default();
-        for (name, value) in &self.0 {
-            fields.put("name", name);
-            fields.put("value", value);
-        }
-        fields
-    }
-
-    fn from_fields(fields: &Fields) -> Result<SecretValues, Error> {
-        let pairs = fields.all("name").zip(fields.all("value"));
-        Ok(SecretValues(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()))
-    }
 }
 
 impl SecretValues {
@@ -88,7 +76,7 @@ impl SecretValues {
 }
 
 /// The directory that holds an attempt's secrets.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretDir(pub PathBuf);
 
 impl SecretDir {

@@ -3,12 +3,14 @@
 
 use std::path::Path;
 
-use crate::record::{Error, Fields, Record};
+use serde::{Deserialize, Serialize};
+
+use crate::record::Record;
 
 pub(super) const NOTIFY_FILE: &str = "notify.rec";
 
 /// What a task has said about its own health.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notified {
     pub ready: bool,
     /// The time of the last `READY=1` or `WATCHDOG=1`, on the boot clock.
@@ -38,15 +40,4 @@ impl Notified {
 
 impl Record for Notified {
     const KIND: &'static str = "notify";
-
-    fn fields(&self) -> Fields {
-        let mut fields = Fields::default();
-        fields.put("ready", self.ready);
-        fields.put("alive_boot", self.alive_boot_ms);
-        fields
-    }
-
-    fn from_fields(fields: &Fields) -> Result<Self, Error> {
-        Ok(Notified { ready: fields.require("ready")?, alive_boot_ms: fields.require("alive_boot")? })
-    }
 }

@@ -2,11 +2,13 @@
 
 use std::io;
 
-use super::{Error, Fields, Record};
+use serde::{Deserialize, Serialize};
+
+use super::Record;
 use crate::clock;
 
 /// How the task's process ended.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// Exited with this code.
     Exited(i32),
@@ -19,7 +21,7 @@ pub enum Outcome {
 }
 
 /// The source of a start failure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum FailureSource {
     /// The task is invalid and would fail on any node.
     #[default]
@@ -44,26 +46,10 @@ impl FailureSource {
             _ => FailureSource::Node,
         }
     }
-
-    const ALL: [FailureSource; 4] = [
-        FailureSource::Task,
-        FailureSource::Node,
-        FailureSource::MissingProgram,
-        FailureSource::AgentRestart,
-    ];
-
-    fn as_str(self) -> &'static str {
-        match self {
-            FailureSource::Task => "task",
-            FailureSource::Node => "node",
-            FailureSource::MissingProgram => "lacking",
-            FailureSource::AgentRestart => "restart",
-        }
-    }
 }
 
 /// The authoritative result of an attempt.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
     pub outcome: Outcome,
     /// The OOM killer killed one of the task's processes.
@@ -123,7 +109,7 @@ impl ExitRecord {
 }
 
 /// Total bytes that a task wrote to each stream, including lost ones; `None` if not counted.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEnds {
     pub stdout: Option<u64>,
     pub stderr: Option<u64>,
@@ -131,59 +117,4 @@ pub struct LogEnds {
 
 impl Record for ExitRecord {
     const KIND: &'static str = "exit";
-
-    fn fields(&self) -> Fields {
-        let mut fields = Fields::default();
-        match &self.outcome {
-            Outcome::Exited(code) => fields.put("exit_code", code),
-            Outcome::Signaled(signal) => fields.put("signal", signal),
-            Outcome::Disconnected => {
-                fields.put("disconnected", true);
-            }
-            Outcome::NotStarted { cause, source } => {
-                fields.put("not_started", cause);
-                fields.put("fault", source.as_str());
-            }
-        }
-        fields.put("oom", self.oom);
-        fields.put_optional("started", self.started_ms);
-        fields.put("finished", self.finished_ms);
-        fields.put("ran", self.ran_ms);
-        fields.put("memory_peak", self.memory_peak);
-        fields.put("cpu", self.cpu_ms);
-        fields.put("log_lost", self.log_lost);
-        fields.put("leftover", self.has_survivors);
-        fields.put("stopped", self.stopped);
-        fields.put_optional("stdout_end", self.log_ends.stdout);
-        fields.put_optional("stderr_end", self.log_ends.stderr);
-        fields
-    }
-
-    fn from_fields(fields: &Fields) -> Result<Self, Error> {
-        let outcome = if fields.get("disconnected")?.unwrap_or(false) {
-            Outcome::Disconnected
-        } else if let Some(code) = fields.get("exit_code")? {
-            Outcome::Exited(code)
-        } else if let Some(signal) = fields.get("signal")? {
-            Outcome::Signaled(signal)
-        } else {
-            let word = fields.get::<String>("fault")?.unwrap_or_default();
-            let source =
-                FailureSource::ALL.into_iter().find(|source| source.as_str() == word).unwrap_or_default();
-            Outcome::NotStarted { cause: fields.require("not_started")?, source }
-        };
-        Ok(ExitRecord {
-            outcome,
-            oom: fields.require("oom")?,
-            started_ms: fields.get("started")?,
-            finished_ms: fields.require("finished")?,
-            ran_ms: fields.require("ran")?,
-            memory_peak: fields.require("memory_peak")?,
-            cpu_ms: fields.require("cpu")?,
-            log_lost: fields.require("log_lost")?,
-            has_survivors: fields.require("leftover")?,
-            stopped: fields.require("stopped")?,
-            log_ends: LogEnds { stdout: fields.get("stdout_end")?, stderr: fields.get("stderr_end")? },
-        })
-    }
 }

@@ -1,20 +1,20 @@
-//! The checksummed text encoding of a record.
+//! The encoding of a record: a header line and a JSON body.
 //!
 //! ```text
-//! berth-record 1 exit 123 8d7f2c1a
-//! outcome exited 0
-//! finished 1700000000000
+//! berth-record 1 notify 35 8d7f2c1a
+//! {"ready":true,"alive_boot_ms":1200}
 //! ```
 //! The header line holds the format version, the record kind, and the length and CRC-32C of the body. A file
-//! torn by a crash fails the check and is treated as missing. Unknown keys are ignored, so that an older
+//! torn by a crash fails the check and is treated as missing. Unknown fields are ignored, so that an older
 //! agent can read a newer shim's records.
 
-use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::record::fsync::sync_parent;
 
@@ -31,27 +31,20 @@ pub enum Error {
     /// The record has a different kind or version.
     #[error("expected a `{expected}` record, found `{found}`")]
     Kind { expected: &'static str, found: String },
-    #[error("the record's field `{0}` is missing or invalid")]
-    Field(&'static str),
+    /// The body is intact, but does not fit the type. Serde's message is dropped, because it can quote a secret.
+    #[error("the `{kind}` record has a missing or invalid field at column {column}")]
+    Invalid { kind: &'static str, column: usize },
 }
 
 /// A value that can be stored as a record.
-pub trait Record: Sized {
+pub trait Record: Serialize + DeserializeOwned {
     /// The record kind in the header line.
     const KIND: &'static str;
 
-    /// Returns the fields in the order in which they are written.
-    fn fields(&self) -> Fields;
-
-    /// Builds the value from its fields.
-    ///
-    /// # Errors
-    /// Returns [`Error::Field`] if a field is missing or invalid.
-    fn from_fields(fields: &Fields) -> Result<Self, Error>;
-
     /// Serializes the record into the contents of its file.
     fn encode(&self) -> Vec<u8> {
-        let body = self.fields().text();
+        // Only a path that is not UTF-8 can fail. The reader then rejects the empty body as invalid.
+        let body = serde_json::to_string(self).unwrap_or_default();
         let crc = crc32c::crc32c(body.as_bytes());
         format!("{MAGIC} {VERSION} {} {} {crc:08x}\n{body}", Self::KIND, body.len()).into_bytes()
     }
@@ -73,7 +66,9 @@ pub trait Record: Sized {
         if !intact {
             return Err(Error::Torn);
         }
-        Self::from_fields(&Fields::parse(body))
+
+        serde_json::from_str(body)
+            .map_err(|error| Error::Invalid { kind: Self::KIND, column: error.column() })
     }
 
     /// Reads a record from a file. Returns `None` if the file is missing or only partially written.
@@ -117,100 +112,4 @@ pub trait Record: Sized {
 /// Creates or truncates a file with mode 0600.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)
-}
-
-/// The `key value` lines of a record. Keys may repeat.
-#[derive(Debug, Default)]
-pub struct Fields {
-    /// All keys and values, concatenated. Allocating a separate string for each would add 1% to a task's
-    /// startup time.
-    buffer: String,
-    /// The key and value ranges of each line in `buffer`.
-    lines: Vec<[Range<usize>; 2]>,
-}
-
-impl Fields {
-    /// Adds a `key value` line to the record.
-    pub fn put(&mut self, key: &str, value: impl std::fmt::Display) {
-        let start = self.buffer.len();
-        self.buffer.push_str(key);
-        write!(self.buffer, "{value}").expect("writing to a String cannot fail");
-        self.lines.push([start..start + key.len(), start + key.len()..self.buffer.len()]);
-    }
-
-    /// Adds a line if `value` is `Some`.
-    pub fn put_optional(&mut self, key: &str, value: Option<impl std::fmt::Display>) {
-        if let Some(value) = value {
-            self.put(key, value);
-        }
-    }
-
-    /// Returns all values of a key.
-    pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
-        let is_key = move |at: &Range<usize>| at.len() == key.len() && self.slice(at) == key;
-        self.lines.iter().filter(move |[at, _]| is_key(at)).map(|[_, value]| self.slice(value))
-    }
-
-    fn slice(&self, at: &Range<usize>) -> &str {
-        &self.buffer[at.clone()]
-    }
-
-    /// Serializes the lines.
-    fn text(&self) -> String {
-        let mut text = String::with_capacity(self.buffer.len() + 2 * self.lines.len());
-        for [key, value] in &self.lines {
-            let value = self.slice(value);
-            text.push_str(self.slice(key));
-            text.push(' ');
-            // Escape `\r` too, because `str::lines` strips it before a newline.
-            if memchr::memchr3(b'\\', b'\n', b'\r', value.as_bytes()).is_some() {
-                text.push_str(&value.replace('\\', "\\\\").replace('\n', "\\n").replace('\r', "\\r"))
-            } else {
-                text.push_str(value)
-            }
-            text.push('\n');
-        }
-        text
-    }
-
-    /// Parses the first value of a key. Returns `None` if the key is absent.
-    ///
-    /// # Errors
-    /// Returns an error if the value cannot be parsed as `T`.
-    pub fn get<T: std::str::FromStr>(&self, key: &'static str) -> Result<Option<T>, Error> {
-        self.all(key).next().map(|value| value.parse().map_err(|_| Error::Field(key))).transpose()
-    }
-
-    /// Parses the first value of a required key.
-    ///
-    /// # Errors
-    /// Returns an error if the key is absent, or its value cannot be parsed as `T`.
-    pub fn require<T: std::str::FromStr>(&self, key: &'static str) -> Result<T, Error> {
-        self.get(key)?.ok_or(Error::Field(key))
-    }
-
-    fn parse(body: &str) -> Fields {
-        let mut fields = Fields { buffer: String::with_capacity(body.len()), lines: Vec::new() };
-        for (key, value) in body.lines().filter_map(|line| line.split_once(' ')) {
-            if value.contains('\\') { fields.put(key, unescape(value)) } else { fields.put(key, value) }
-        }
-        fields
-    }
-}
-
-fn unescape(value: &str) -> String {
-    let mut text = String::with_capacity(value.len());
-    let mut characters = value.chars();
-    while let Some(character) = characters.next() {
-        match character {
-            '\\' => match characters.next() {
-                Some('n') => text.push('\n'),
-                Some('r') => text.push('\r'),
-                Some(other) => text.push(other),
-                None => {}
-            },
-            other => text.push(other),
-        }
-    }
-    text
 }

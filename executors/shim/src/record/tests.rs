@@ -47,10 +47,7 @@ fn sample_spec() -> LaunchSpec {
             groups: vec![44, 110],
             capabilities: vec![10, 13],
             devices: vec!["/dev/fuse".into()],
-            container: Some(Box::new(ContainerSpec {
-                layers: vec!["/layers/a b".into()],
-                ..ContainerSpec::default()
-            })),
+            container: Some(Box::default()),
             shares_files: true,
             disable_seccomp: true,
             volumes: vec![VolumeSpec { source: "/v/a.b.1".into(), target: "/data".into(), read_only: true }],
@@ -152,4 +149,30 @@ fn detects_bit_flips() {
 #[test]
 fn rejects_other_record_kind() {
     assert!(matches!(ExitRecord::decode(&sample_spec().encode()), Err(Error::Kind { .. })));
+}
+
+/// A launch spec with arbitrary fields.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Untyped(serde_json::Value);
+
+impl Record for Untyped {
+    const KIND: &'static str = LaunchSpec::KIND;
+}
+
+fn decode_with(field: &str, value: serde_json::Value) -> Result<LaunchSpec, Error> {
+    let mut record = Untyped::decode(&sample_spec().encode()).unwrap();
+    record.0[field] = value;
+    LaunchSpec::decode(&record.encode())
+}
+
+#[test]
+fn ignores_unknown_fields() {
+    assert_eq!(decode_with("added_later", true.into()).unwrap(), sample_spec());
+}
+
+#[test]
+fn rejects_invalid_fields_without_quoting_them() {
+    let error = decode_with("attempt", "hunter2".into()).unwrap_err();
+    assert!(!format!("{error} {error:?}").contains("hunter2"), "{error:?}");
+    assert!(matches!(decode_with("command", serde_json::json!([])), Err(Error::Invalid { .. })));
 }

@@ -5,8 +5,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use berth_shim::record::{Error, Fields, Record};
+use berth_shim::record::Record;
 use berth_types::time::Timestamp;
+use serde::{Deserialize, Serialize};
 
 use crate::executor::PublishedPort;
 
@@ -14,7 +15,7 @@ use crate::executor::PublishedPort;
 const FILE: &str = "container.rec";
 
 /// The record whose existence marks an attempt as started.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ContainerRecord {
     pub(crate) container: String,
     /// Host boot ID when the record was created, if known.
@@ -55,33 +56,4 @@ impl ContainerRecord {
 
 impl Record for ContainerRecord {
     const KIND: &'static str = "container";
-
-    fn fields(&self) -> Fields {
-        let mut fields = Fields::default();
-        fields.put("container", &self.container);
-        fields.put_optional("boot", self.boot_id.as_ref());
-        fields.put_optional("started", self.started.map(|started| started.0));
-        fields.put("stopped", self.stopped);
-        for port in &self.ports {
-            fields.put("port", format_args!("{} {}", port.port, port.name));
-        }
-        fields
-    }
-
-    fn from_fields(fields: &Fields) -> Result<Self, Error> {
-        let started = fields.get("started")?.map(Timestamp);
-        let stopped = fields.get("stopped")?.unwrap_or(false);
-        let port = |text: &str| {
-            let (port, name) = text.split_once(' ')?;
-            Some(PublishedPort { name: name.to_owned(), port: port.parse().ok()? })
-        };
-        let ports = fields.all("port").filter_map(port).collect();
-        Ok(ContainerRecord {
-            container: fields.require("container")?,
-            boot_id: fields.get("boot")?,
-            started,
-            stopped,
-            ports,
-        })
-    }
 }

@@ -4,6 +4,8 @@ use std::num::NonZeroU32;
 
 pub use berth_transfer_spec::RemoteJobState;
 
+use serde::{Deserialize, Serialize};
+
 use crate::encoding::canonical::{Canonical, canonical};
 use crate::encoding::stored::{Error, Reader, Stored, Writer};
 use crate::id::{AttemptHandle, ClassHandle, NodeHandle, StepHandle, TaskHandle};
@@ -309,7 +311,7 @@ impl Progress {
 }
 
 /// A host port that forwards to a container port.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishedPort {
     /// The name of the port in the spec.
     pub name: String,
