@@ -1,11 +1,10 @@
 //! The journal: agent state that persists across restarts.
 //!
 //! ```text
-//! journal              ID, cluster, epochs, term and watermark; fsynced before the agent acts on them
+//! journal              ID, cluster, epochs and term; fsynced before the agent acts on them
 //! reported             the last acknowledged report; not fsynced
 //! attempts/<name>/
 //!   spec               the assignment; fsynced before anything runs, then immutable
-//!   spec.unsynced      the same with `share_sandbox`; only the watermark is fsynced, once per batch
 //!   state              start time and stop cause; not fsynced
 //!   end                the result; not fsynced, because the executor can report it again
 //!   forgotten          the server no longer tracks the attempt; its logs are retained for a while
@@ -21,7 +20,7 @@ use std::io;
 
 use berth_proto::agent as wire;
 use berth_proto::convert::{assignment, report};
-use berth_shim::record::{self, LAUNCH_SPEC_FILE, LaunchSpec, Record};
+use berth_shim::record::{self, Record};
 use berth_types::command::AttemptUpdate;
 use berth_types::id::{AttemptHandle, JournalId};
 use berth_types::time::Timestamp;
@@ -30,8 +29,8 @@ use prost::Message;
 pub use records::{State, StopCause};
 
 use crate::disk::{Disk, Durability, NewDir};
-use crate::protocol::{Assignment, HighestFence, Intent};
-use records::{Forgotten, Header, Reported, Watermark};
+use crate::protocol::{Assignment, HighestFence};
+use records::{Forgotten, Header, Reported};
 
 mod frame;
 mod records;
@@ -56,7 +55,6 @@ const ENFILE: i32 = 23;
 const JOURNAL: &str = "journal";
 const REPORTED: &str = "reported";
 const SPEC: &str = "spec";
-const UNSYNCED_SPEC: &str = "spec.unsynced";
 const STATE: &str = "state";
 const END: &str = "end";
 const FORGOTTEN: &str = "forgotten";
@@ -150,7 +148,7 @@ impl<D: Disk> Journal<D> {
             read::<Reported>(&disk, REPORTED)?.filter(|_| existed).map_or(0, |reported| reported.0);
         let mut attempts = Vec::new();
         for name in disk.list(ATTEMPTS).map_err(|source| read_error(ATTEMPTS, source))? {
-            match read_attempt(&disk, &header, &name)? {
+            match read_attempt(&disk, &name)? {
                 Some(entry) => attempts.push(entry),
                 // A failed removal is not fatal: the directory only wastes space, and the next startup tries
                 // again.
@@ -181,16 +179,6 @@ impl<D: Disk> Journal<D> {
         &self.header.fence
     }
 
-    /// Returns the highest attempt with `share_sandbox` that may have run in an earlier boot without leaving a record.
-    pub fn may_have_lost_up_to(&self) -> Option<AttemptHandle> {
-        let watermark = self.header.watermark.as_ref()?;
-        if watermark.boot_id == self.boot_id {
-            watermark.highest_before_boot
-        } else {
-            Some(watermark.highest)
-        }
-    }
-
     /// The sequence number of the last acknowledged report.
     pub fn reported(&self) -> u64 {
         self.reported
@@ -218,32 +206,11 @@ impl<D: Disk> Journal<D> {
     /// # Errors
     /// Returns an error if the assignments cannot be written. None of the attempts may then be started.
     pub fn persist_assignments(&mut self, assignments: &[&Assignment]) -> Result<(), Error> {
-        let (unsynced, synced): (Vec<&Assignment>, Vec<&Assignment>) = assignments.iter().partition(
-            |assignment| matches!(&assignment.intent, Intent::Start(launch) if launch.runtime.share_sandbox),
-        );
-        if let Some(highest) = unsynced.iter().map(|assignment| assignment.attempt).max() {
-            let watermark = Watermark {
-                boot_id: self.boot_id.clone(),
-                highest: self.header.watermark.as_ref().map_or(highest, |old| old.highest.max(highest)),
-                highest_before_boot: self.may_have_lost_up_to(),
-            };
-            self.set_header(Header { watermark: Some(watermark), ..self.header.clone() })?;
-        }
-        self.write_specs(&unsynced, UNSYNCED_SPEC, Durability::Buffered)?;
-        self.write_specs(&synced, SPEC, Durability::Synced)
-    }
-
-    fn write_specs(
-        &mut self,
-        assignments: &[&Assignment],
-        file: &'static str,
-        durability: Durability,
-    ) -> Result<(), Error> {
         let dirs: Vec<NewDir> = assignments
             .iter()
             .map(|assignment| NewDir {
                 dir: format!("{ATTEMPTS}/{}", assignment.name),
-                file,
+                file: SPEC,
                 bytes: frame::encode(
                     &self.boot_id,
                     &assignment::to_proto(assignment, u32::MAX).encode_to_vec(),
@@ -254,8 +221,8 @@ impl<D: Disk> Journal<D> {
             return Ok(());
         }
         self.disk
-            .create(&dirs, durability)
-            .map_err(|source| Error::Write { path: format!("{ATTEMPTS}/*/{file}"), source })
+            .create(&dirs, Durability::Synced)
+            .map_err(|source| Error::Write { path: format!("{ATTEMPTS}/*/{SPEC}"), source })
     }
 
     /// Records an attempt's start time and stop cause.
@@ -441,30 +408,23 @@ fn remove(disk: &mut impl Disk, name: &str) -> Result<(), Error> {
 
 /// Returns true for the files that the journal writes into an attempt's directory.
 fn is_journal_file(file: &str) -> bool {
-    [SPEC, UNSYNCED_SPEC, STATE, END, FORGOTTEN].contains(&file.strip_suffix(".new").unwrap_or(file))
+    [SPEC, STATE, END, FORGOTTEN].contains(&file.strip_suffix(".new").unwrap_or(file))
 }
 
 /// Reads an attempt from the journal. Returns `None` if it was never accepted, or if its spec is unreadable
 /// and either was never synced or is no longer needed.
-fn read_attempt(disk: &impl Disk, header: &Header, name: &str) -> Result<Option<JournalEntry>, Error> {
+fn read_attempt(disk: &impl Disk, name: &str) -> Result<Option<JournalEntry>, Error> {
     let spec = path(name, SPEC);
     let forgotten = read::<Forgotten>(disk, &path(name, FORGOTTEN))?.map(|forgotten| forgotten.0);
-    let found = match read_message::<wire::Assignment>(disk, &spec)? {
-        None => read_message(disk, &path(name, UNSYNCED_SPEC))?,
-        synced => synced,
-    };
+    let found = read_message::<wire::Assignment>(disk, &spec)?;
     let Some((boot_id, assignment)) = found else {
         // A synced spec is durable before an executor sees the attempt, so any file written by an executor proves
         // that the spec was once complete. The journal's own files prove nothing: if the agent crashes before
         // the fsync, the next agent process can still read the spec from the page cache and record a result.
         let dir = format!("{ATTEMPTS}/{name}");
         let files = disk.list(&dir).map_err(|source| read_error(&dir, source))?;
-        let was_synced = header.watermark.is_none()
-            || files.iter().any(|file| file == SPEC)
-            || read::<LaunchSpec>(disk, &path(name, LAUNCH_SPEC_FILE))?
-                .is_some_and(|spec| !spec.share_sandbox);
         return match files.iter().find(|file| !is_journal_file(file)) {
-            Some(file) if was_synced && forgotten.is_none() => {
+            Some(file) if forgotten.is_none() => {
                 let reason = format!("the file is incomplete, but the attempt already wrote `{file}`");
                 Err(Error::Corrupt { path: spec, reason })
             }

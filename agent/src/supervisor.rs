@@ -65,8 +65,6 @@ pub struct Supervisor {
     config: Config,
     journal: JournalId,
     fence: HighestFence,
-    /// See [`Journal::may_have_lost_up_to`](crate::journal::Journal::may_have_lost_up_to).
-    may_have_lost_up_to: Option<AttemptHandle>,
     /// The sequence number of the last acknowledged report.
     reported: u64,
     /// The time of the last server contact, as last written to the file that shims read.

@@ -253,7 +253,6 @@ fn assignment(attempt: u64, dir: &Path) -> Assignment {
             stop_grace: Millis(100),
             network: None,
             stop: Default::default(),
-            share_sandbox: false,
         },
         disconnect_timeout: (attempt == WITH_DISCONNECT_TIMEOUT).then_some(STOP_AFTER_MIN),
         ..test_launch(Program::Exec { command })

@@ -1,35 +1,24 @@
 //! The journal's small text files.
 
 use berth_shim::record::Record;
-use berth_types::id::{AttemptHandle, ClusterId, JournalId, NodeEpoch};
+use berth_types::id::JournalId;
 use berth_types::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::BootTime;
 use crate::protocol::HighestFence;
 
-/// Contents of the `journal` file: the journal's ID, the highest fencing token seen, and the watermark.
+/// Contents of the `journal` file: the journal's ID and the highest fencing token seen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Header {
     pub(super) id: JournalId,
     pub(super) fence: HighestFence,
-    pub(super) watermark: Option<Watermark>,
 }
 
 impl Header {
     pub(super) fn new(id: JournalId) -> Header {
-        Header { id, fence: HighestFence::default(), watermark: None }
+        Header { id, fence: HighestFence::default() }
     }
-}
-
-/// The highest attempts whose specs were written without an fsync. Attempt handles only increase, even across restores.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Watermark {
-    /// The last host boot in which such a spec was written.
-    pub(super) boot_id: String,
-    pub(super) highest: AttemptHandle,
-    /// The value of `highest` when that boot began.
-    pub(super) highest_before_boot: Option<AttemptHandle>,
 }
 
 /// Contents of the `reported` file: the sequence number of the last acknowledged report.

@@ -7,7 +7,7 @@ use berth_types::model::Usage;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Timestamp;
 
-use super::{ATTEMPTS, Error, JournalEntry, StopCause, VOLUMES, read_attempt, read_error, read_header};
+use super::{ATTEMPTS, Error, JournalEntry, StopCause, VOLUMES, read_attempt, read_error};
 use crate::disk::Disk;
 use crate::protocol::Intent;
 
@@ -22,9 +22,8 @@ pub fn read(
 ) -> Result<(Vec<RecoveredAttempt>, Vec<String>), Error> {
     let list = |dir| disk.list(dir).map_err(|source| read_error(dir, source));
     let mut recovered = Vec::new();
-    let Some(header) = read_header(disk)? else { return Ok((recovered, list(VOLUMES)?)) };
     for name in list(ATTEMPTS)? {
-        let entry = read_attempt(disk, &header, &name)?.filter(|entry| is_wanted(entry.assignment.attempt));
+        let entry = read_attempt(disk, &name)?.filter(|entry| is_wanted(entry.assignment.attempt));
         recovered.extend(entry.and_then(|entry| to_recovered_attempt(entry, now)));
     }
     recovered.sort_by_key(|attempt| attempt.attempt);

@@ -65,11 +65,8 @@ impl Supervisor {
         let mut accepted = Vec::with_capacity(assignments.len());
         for assignment in assignments {
             let Intent::Start(launch) = &assignment.intent else { continue };
-            let may_have_run =
-                launch.runtime.share_sandbox && Some(assignment.attempt) <= self.may_have_lost_up_to;
-            let rejection =
-                || self.rejection_reason(launch).map(|cause| EndReason::StartFailed(cause.into()));
-            if let Some(reason) = may_have_run.then_some(EndReason::NodeLost).or_else(rejection) {
+            if let Some(cause) = self.rejection_reason(launch) {
+                let reason = EndReason::StartFailed(cause.into());
                 let launch = Some(launch.clone());
                 self.finish_unstarted(assignment.attempt, assignment.name, launch, reason, now);
                 continue;

@@ -104,7 +104,6 @@ impl<D: Disk> Recovery<D> {
             config: self.config,
             journal: self.journal.id(),
             fence: *self.journal.fence(),
-            may_have_lost_up_to: self.journal.may_have_lost_up_to(),
             reported: self.journal.reported(),
             contact,
             attempts: self.attempts,

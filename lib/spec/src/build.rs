@@ -206,7 +206,6 @@ fn task(
             stop_grace: fields.stop_grace.value()?.0,
             network: fields.network.value().map(|network| network.0),
             stop: fields.stop_options(),
-            share_sandbox: fields.share_sandbox.value().is_some_and(|flag| flag.0),
         },
         on_disconnect: fields.on_disconnect.value().map(|shape| shape.0),
         constraints: match fields.constraints.value() {

@@ -261,7 +261,6 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
             stop_grace: rng.millis(0, 3_600_000),
             network: rng.maybe(|rng| Network::ALL[rng.index(3)]),
             stop: if has_command { stop } else { StopOptions::default() },
-            share_sandbox: false,
         },
         constraints: rng
             .maybe(|rng| {

@@ -91,7 +91,6 @@ pub fn test_task(name: &str, after: &[u16]) -> TaskSpec {
             stop_grace: Millis::from_secs(10),
             network: None,
             stop: Default::default(),
-            share_sandbox: false,
         },
         on_disconnect: Some(OnDisconnect::Replace),
         constraints: Vec::new(),
@@ -133,7 +132,6 @@ pub fn test_launch(program: Program) -> Launch {
             stop_grace: Millis(700),
             network: None,
             stop: Default::default(),
-            share_sandbox: false,
         },
         disconnect_timeout: None,
         labels: Labels {

@@ -3,20 +3,11 @@
 use super::*;
 use crate::disk::Durability;
 
-fn start_shared(attempt: u64) -> Assignment {
-    let mut launch = sample_launch();
-    launch.runtime.share_sandbox = true;
-    start_with(attempt, launch)
-}
-
-/// Keeps resending the assignments until the leader has a result for each attempt. The even ones have `share_sandbox`.
+/// Keeps resending the assignments until the leader has a result for each attempt.
 fn converge(harness: &mut Harness, wanted: &[u64]) -> Result<(), journal::Error> {
     harness.welcome()?;
     let ended: BTreeSet<u64> = harness.results().into_iter().map(|(attempt, _)| attempt).collect();
-    let assignments = wanted
-        .iter()
-        .filter(|attempt| !ended.contains(attempt))
-        .map(|&attempt| if attempt % 2 == 0 { start_shared(attempt) } else { start(attempt) });
+    let assignments = wanted.iter().filter(|attempt| !ended.contains(attempt)).map(|&attempt| start(attempt));
     harness.send_desired(true, assignments.collect())?;
     for _ in 0..40 {
         harness.advance(100)?;
@@ -146,27 +137,6 @@ fn reboot_reports_running_attempts_as_lost() {
     assert_eq!(harness.results(), [(1, EndReason::NodeLost)]);
     harness.send_desired(true, vec![start(1)]).unwrap();
     assert_eq!(harness.world.starts(AttemptHandle(1)), 1);
-}
-
-#[test]
-fn unsynced_attempts_are_lost_only_if_they_may_have_run_before_a_reboot() {
-    let mut harness = Harness::connected();
-    harness.send_desired(false, vec![start_shared(2), start_shared(4)]).unwrap();
-    let mut disk = harness.kill_agent();
-    // The power failure erases one attempt, and leaves only an executor's file of the other.
-    disk.remove("attempts/a2").unwrap();
-    disk.write("attempts/a4/spec.unsynced", b"", Durability::Synced).unwrap();
-    disk.write("attempts/a4/order.rec", b"x", Durability::Synced).unwrap();
-    harness.reboot();
-    harness.start_agent(disk).unwrap();
-    converge(&mut harness, &[8]).unwrap();
-    // A restart of the agent forgets nothing about the reboot, and loses nothing itself.
-    let disk = harness.kill_agent();
-    harness.start_agent(disk).unwrap();
-    converge(&mut harness, &[2, 3, 4, 6]).unwrap();
-    let lost = harness.results().into_iter().filter(|(_, reason)| *reason == EndReason::NodeLost);
-    assert_eq!(Vec::from_iter(lost.map(|(attempt, _)| attempt)), [2, 4]);
-    assert_eq!([2, 3, 4, 6, 8].map(|attempt| harness.world.starts(AttemptHandle(attempt))), [1; 5]);
 }
 
 #[test]

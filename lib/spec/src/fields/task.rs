@@ -72,9 +72,6 @@ object! {
         /// only with `fail_fast`. In a group, an item counts until all of its tasks have finished. No limit by default.
         optional max_parallel: integer!(ARRAY_SIZE), aka "concurrency", aka "max_concurrency", aka "throttle",
             aka "max_active_tis_per_dagrun";
-        /// Speeds up an array of short `exec` or `python` tasks. Items that follow each other on a node reuse one sandbox
-        /// and cgroup. After a reboot, any item whose result had not reached the servers counts as lost with its node.
-        optional share_sandbox: Flag;
         /// Semaphores that each attempt holds while it runs: `[db]`, or `{ db: 2 }` for several permits. They apply
         /// across all jobs of the tenant, like Airflow's pools. Create them with `berth semaphore set`.
         optional semaphores: Semaphores, aka "pool", aka "pool_slots", aka "synchronization", aka "mutex", aka "lock";

@@ -68,7 +68,6 @@ pub(super) fn fields(task: &TaskSpec, members: Vec<Map>, purpose: Purpose) -> Ma
         .non_empty("files", Node::BlockMap(Map::named(files.iter().map(|entry| file(entry, purpose)))))
         .optional("distinct", one_per_node.then(|| plain("node")))
         .optional("spread", spread.as_ref().map(spread_policy))
-        .flag("share_sandbox", runtime.share_sandbox)
         .flag("gang", gang.is_some())
         .optional("gang_timeout", gang.map(plain))
         .non_empty("security", privileges(security))

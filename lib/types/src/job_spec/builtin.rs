@@ -375,12 +375,7 @@ impl TaskSpec {
             memory_max: None,
             env: Vec::new(),
             retry: Wait::default_retry(),
-            runtime: RuntimeOptions {
-                timeout: None,
-                stop: StopOptions::default(),
-                share_sandbox: false,
-                ..other.runtime
-            },
+            runtime: RuntimeOptions { timeout: None, stop: StopOptions::default(), ..other.runtime },
             role: other.role,
             on_disconnect: None,
             constraints: other.constraints.clone(),

@@ -96,7 +96,6 @@ impl TaskSpec {
                 stop_grace: RuntimeOptions::STOP_GRACE,
                 network: None,
                 stop: StopOptions::default(),
-                share_sandbox: false,
             },
             on_disconnect: None,
             constraints: Vec::new(),

@@ -19,12 +19,9 @@ pub struct RuntimeOptions {
     /// The network mode. `None` uses the node's default.
     pub network: Option<Network>,
     pub stop: StopOptions,
-    /// Whether consecutive tasks of the array share a cgroup and mounts, and the node syncs no file for each of them
-    /// (`docs/adr/0161`).
-    pub share_sandbox: bool,
 }
 
-canonical!(RuntimeOptions { 1: timeout, 2: stop_grace, 3: network, 4: stop, 5: share_sandbox });
+canonical!(RuntimeOptions { 1: timeout, 2: stop_grace, 3: network, 4: stop });
 
 impl RuntimeOptions {
     /// The `stop_grace` of a task that does not set it.

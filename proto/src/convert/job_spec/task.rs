@@ -59,7 +59,6 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
             timeout: task.timeout_ms.map(Millis),
             stop_grace: Millis(task.stop_grace_ms),
             network: parse_keyword(&task.network, &Network::ALL, Network::as_str, "network")?,
-            share_sandbox: task.share_sandbox,
             stop: StopOptions {
                 signal: parse_keyword(
                     &task.stop_signal,
@@ -164,7 +163,6 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         timeout_ms: task.runtime.timeout.map(|Millis(duration)| duration),
         stop_grace_ms: task.runtime.stop_grace.0,
         stop_signal: task.runtime.stop.signal.map_or("", StopSignal::as_str).to_owned(),
-        share_sandbox: task.runtime.share_sandbox,
         stop_scope: keyword(task.runtime.stop.scope, StopScope::as_str),
         network: task.runtime.network.map(|network| network.as_str().to_owned()).unwrap_or_default(),
         on_disconnect: task.on_disconnect.map(disconnect_to_proto),

@@ -171,7 +171,6 @@ fn a_task(name: &str) -> TaskSpec {
             stop_grace: Millis(10_000),
             network: None,
             stop: Default::default(),
-            share_sandbox: false,
         },
         on_disconnect: Some(OnDisconnect::StopAfter(Millis(60_000))),
         constraints: Vec::new(),

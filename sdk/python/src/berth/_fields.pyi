@@ -44,7 +44,6 @@ class GroupFields(TypedDict, total=False):
 class SharedFields(GroupFields, total=False):
     setup: bool
     skip_exit_codes: int | Sequence[int]
-    share_sandbox: bool
     semaphores: str | Mapping[str, int] | Sequence[str]
     exec: Table
     python: Table

@@ -1,5 +1,4 @@
-//! Runs an array of `/bin/true` tasks through a server and an agent, with the full sandbox and all fsyncs,
-//! and then with `share_sandbox`.
+//! Runs an array of `/bin/true` tasks through a server and an agent, with the full sandbox and all fsyncs.
 //! The baselines are a plain spawn loop and the other sandboxes installed on this host, none of which persist
 //! state or logs.
 
@@ -18,9 +17,7 @@ use crate::report::row::{Row, short};
 use crate::report::{Report, Size};
 
 /// Target task rate, as a fraction of the rate of a plain spawn loop.
-const TARGET: f64 = 0.35;
-/// The same with `share_sandbox`.
-const SHARED_TARGET: f64 = 0.5;
+const TARGET: f64 = 0.7;
 const SHIM_BYTES_MAX: f64 = 256.0 * 1024.0;
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// How long each third-party sandbox is measured.
@@ -38,14 +35,13 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let plain = baseline::spawns(tasks)?;
     let cluster = runtime.block_on(Cluster::start(directory.path(), 1))?;
     let measured = runtime.block_on(async { tokio::time::timeout(TIMEOUT, measure(&cluster, tasks)).await });
-    let ([rate, shared_rate], shim) = measured.context("timed out waiting for the tasks")??;
+    let (rate, shim) = measured.context("timed out waiting for the tasks")??;
     cluster.stop()?;
     let plain = plain.mean(baseline::spawns(tasks)?);
 
     report.section(&format!("an array of {tasks} /bin/true"));
     report.note("spawn loop", &format!("{} /s", short(plain.value)));
     report.target(Row::rate("tasks", rate, &plain), TARGET);
-    report.target(Row::rate("tasks with share_sandbox", shared_rate, &plain), SHARED_TARGET);
     let mounts = HOST_DIRS.map(|dir| format!("--ro-bind-try {dir} {dir}")).join(" ");
     // Berth reuses network namespaces instead of creating one per task. For a fair comparison, do not let
     // bubblewrap create one either.
@@ -73,12 +69,12 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Runs arrays of `tasks` tasks. Returns their rates per second without and with `share_sandbox`, and the
+/// Runs an array of `tasks` tasks. Returns their rate per second, and the
 /// peak memory of the shim of a sleeping task.
-async fn measure(cluster: &Cluster, tasks: usize) -> Result<([f64; 2], u64)> {
+async fn measure(cluster: &Cluster, tasks: usize) -> Result<(f64, u64)> {
     let client = cluster.client()?;
     let mut shim = None;
-    let mut sleepers = Box::pin(array(&client, 20, "[/bin/sleep, \"2\"]", false));
+    let mut sleepers = Box::pin(array(&client, 20, "[/bin/sleep, \"2\"]"));
     loop {
         tokio::select! {
             ended = &mut sleepers => break ended?,
@@ -88,19 +84,17 @@ async fn measure(cluster: &Cluster, tasks: usize) -> Result<([f64; 2], u64)> {
             }
         }
     }
-    let mut rates = [0.0; 2];
-    for (rate, share_sandbox) in rates.iter_mut().zip([false, true]) {
-        let started = Instant::now();
-        Box::pin(array(&client, tasks, "[/bin/true]", share_sandbox)).await?;
-        *rate = tasks as f64 / started.elapsed().as_secs_f64();
-    }
-    Ok((rates, shim.context("no shim process was found")?))
+
+    let started = Instant::now();
+    Box::pin(array(&client, tasks, "[/bin/true]")).await?;
+    let rate = tasks as f64 / started.elapsed().as_secs_f64();
+    Ok((rate, shim.context("no shim process was found")?))
 }
 
-async fn array(client: &Client, count: usize, command: &str, share_sandbox: bool) -> Result<()> {
+async fn array(client: &Client, count: usize, command: &str) -> Result<()> {
     let text = format!(
         "{{ apiVersion: berth/v1, kind: Job, name: array, tasks: [{{ name: each, count: {count}, \
-         share_sandbox: {share_sandbox}, exec: {{ command: {command} }}, resources: {{ cpu: 50m, memory: 16Mi }} }}] }}"
+         exec: {{ command: {command} }}, resources: {{ cpu: 50m, memory: 16Mi }} }}] }}"
     );
     let submitted =
         client.submit(Submit::spec(berth_client::parse_spec("array.yaml", &text)?).start()).await?;

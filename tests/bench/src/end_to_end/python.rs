@@ -1,6 +1,8 @@
 //! Runs a chain of trivial Python functions, each of which receives the previous result. The baseline is starting the
-//! same interpreter as many times, in alternation with the runs. A second chain preloads pandas, and its baseline is one import.
+//! same interpreter as many times, in alternation with the runs. The chain also runs in a large project.
+//! Another chain imports pandas, and its baseline is one import.
 
+use std::fs;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -12,11 +14,12 @@ use crate::report::row::Row;
 use crate::report::{Report, Size};
 
 /// Target duration, as a multiple of that of the interpreter's starts.
-const TARGET: f64 = 1.2;
-/// Target duration of the preloaded chain, as a multiple of that of one import.
-const PRELOADED_TARGET: f64 = 2.0;
-const PRELOADED_TASKS: usize = 10;
+const TARGET: f64 = 0.9;
+/// Target duration of the pandas chain, as a multiple of that of one import.
+const PANDAS_TARGET: f64 = 2.0;
+const PANDAS_TASKS: usize = 10;
 const TASKS: usize = 40;
+const LARGE_PROJECT_FILES: usize = 500;
 /// The search path of sandboxed tasks, which has no version manager's shims.
 const PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 const JOB: &str = "
@@ -27,7 +30,7 @@ def increment(number, expected):
     assert number == expected
     return number + 1
 
-@berth.job
+@berth.job(OPTIONS)
 def chain():
     number = 0
     for expected in range(TASKS):
@@ -40,55 +43,67 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     // Avoid /tmp, which may be a tmpfs.
     let directory = tempfile::tempdir_in(binary.with_file_name(""))?;
     let cluster = runtime.block_on(Cluster::start(directory.path(), 1))?;
-    let project = tempfile::tempdir()?;
-    std::fs::write(project.path().join("flows.py"), JOB.replace("TASKS", &TASKS.to_string()))?;
-    let preloaded = JOB
-        .replace("TASKS", &PRELOADED_TASKS.to_string())
-        .replace("import berth", "import berth, pandas")
-        .replace(
-            "@berth.job",
-            "@berth.job('preloaded', preload=['pandas'], defaults={'resources': {'memory': '256Mi'}})",
-        );
-    std::fs::write(project.path().join("preloaded.py"), preloaded)?;
     let server = cluster.endpoints().join(",");
-    let run_job = |job: &str| {
-        time(
-            Command::new(&binary)
-                .args(["job", "run", job, "--wait", "--server", &server])
-                .current_dir(&project),
-        )
-    };
-
-    // The first run registers the job and brings its files to the node.
-    run_job("flows.py")?;
-    let mut chain = Duration::MAX;
-    let mut starts = Duration::MAX;
-    for _ in 0..size.pick(7, 3) {
-        let start = |_| time(Command::new("python3").args(["-c", "pass"]));
-        starts = starts.min((0..TASKS).map(start).sum::<Result<Duration>>()?);
-        chain = chain.min(run_job("chain")?);
-    }
+    let rounds = size.pick(7, 3);
 
     report.section(&format!("a chain of {TASKS} Python functions"));
-    let baseline = Baseline::from_seconds("interpreter starts", starts.as_secs_f64());
-    report.target(Row::time("chain", chain.as_secs_f64(), &baseline), TARGET);
+    let source = JOB.replace("TASKS", &TASKS.to_string()).replace("OPTIONS", "'chain'");
+    let start = |_| time(Command::new("python3").args(["-c", "pass"]));
+    let starts = || (0..TASKS).map(start).sum::<Result<Duration>>();
+    for (name, files) in [("chain", 1), ("chain in a large project", LARGE_PROJECT_FILES)] {
+        let (chain, baseline) = measure(&server, &source, files, rounds, starts)?;
+        let baseline = Baseline::from_seconds("interpreter starts", baseline);
+        report.target(Row::time(name, chain, &baseline), TARGET);
+    }
 
-    report.section(&format!("a chain of {PRELOADED_TASKS} functions that preload pandas"));
+    report.section(&format!("a chain of {PANDAS_TASKS} functions that import pandas"));
     let import = || time(Command::new("python3").args(["-c", "import pandas"]));
     if import().is_err() {
-        report.note("preloaded chain", "not measured: the system's Python has no pandas");
+        report.note("pandas chain", "not measured: the system's Python has no pandas");
         return cluster.stop();
     }
-    run_job("preloaded.py")?;
-    let mut chain = Duration::MAX;
-    let mut one_import = Duration::MAX;
-    for _ in 0..size.pick(7, 3) {
-        one_import = one_import.min(import()?);
-        chain = chain.min(run_job("preloaded")?);
-    }
-    let baseline = Baseline::from_seconds("one import", one_import.as_secs_f64());
-    report.target(Row::time("preloaded chain", chain.as_secs_f64(), &baseline), PRELOADED_TARGET);
+
+    let source = JOB
+        .replace("TASKS", &PANDAS_TASKS.to_string())
+        .replace("import berth", "import pandas\nimport berth")
+        .replace("OPTIONS", "'chain', defaults={'resources': {'memory': '256Mi'}}");
+    let (chain, baseline) = measure(&server, &source, 1, rounds, import)?;
+    let baseline = Baseline::from_seconds("one import", baseline);
+    report.target(Row::time("pandas chain", chain, &baseline), PANDAS_TARGET);
     cluster.stop()
+}
+
+/// Runs a job in a project of `files` files. Returns the shortest durations of the job and the baseline, in seconds.
+fn measure(
+    server: &str,
+    source: &str,
+    files: usize,
+    rounds: usize,
+    baseline: impl Fn() -> Result<Duration>,
+) -> Result<(f64, f64)> {
+    let project = tempfile::tempdir()?;
+    fs::write(project.path().join("flows.py"), source)?;
+    for number in 1..files {
+        let package = project.path().join(format!("package_{}", number / 25));
+        fs::create_dir_all(&package)?;
+        fs::write(package.join(format!("module_{number}.py")), format!("NUMBER = {number}\n"))?;
+    }
+
+    let binary = cluster::binary()?;
+    let run_job = |job: &str| {
+        let arguments = ["job", "run", job, "--wait", "--server", server];
+        time(Command::new(&binary).args(arguments).current_dir(&project))
+    };
+    // The first run registers the job and brings its files to the node.
+    run_job("flows.py")?;
+
+    let mut best_chain = Duration::MAX;
+    let mut best_baseline = Duration::MAX;
+    for _ in 0..rounds {
+        best_baseline = best_baseline.min(baseline()?);
+        best_chain = best_chain.min(run_job("chain")?);
+    }
+    Ok((best_chain.as_secs_f64(), best_baseline.as_secs_f64()))
 }
 
 fn time(command: &mut Command) -> Result<Duration> {

@@ -101,18 +101,17 @@ fn tasks_survive_agent_kill_with_correct_exit_codes() {
 }
 
 #[test]
-fn array_with_shared_sandbox_runs_each_index_once_despite_agent_kills() {
+fn array_of_short_tasks_runs_each_index_once_despite_agent_kills() {
     const COUNT: usize = 600;
     with_cluster(1, async |cluster| {
         let agent = cluster.add_agent("a", "1")?;
         let dir = cluster.directory("marks")?;
-        let mut spec = specs::shell(
+        let spec = specs::shell(
             "short",
             u32::try_from(COUNT)?,
             "100m",
             &format!("echo $BERTH_TASK_INDEX >> {}/ran", dir.display()),
         )?;
-        spec.tasks[0].runtime.share_sandbox = true;
         let client = cluster.client()?;
         let run = client.submit(Submit::spec(spec).start()).await?.run.context("no run was started")?;
         let ran = || fs::read_to_string(dir.join("ran")).unwrap_or_default();

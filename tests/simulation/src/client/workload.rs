@@ -173,7 +173,6 @@ pub(super) fn task(random: &mut Random, name: &str, after: Vec<u16>, count: Coun
         _ => None,
     };
     let trigger = if random.chance(700) { Trigger::default() } else { random.pick(&Trigger::ALL) };
-    let share_sandbox = count != Count::Single && runs_for.is_multiple_of(2);
     TaskSpec {
         after,
         trigger,
@@ -193,7 +192,6 @@ pub(super) fn task(random: &mut Random, name: &str, after: Vec<u16>, count: Coun
             stop_grace: Millis(random.between(0, 1_000)),
             network: None,
             stop: Default::default(),
-            share_sandbox,
         },
         on_disconnect,
         ..fixtures::test_task(name, &[])

@@ -8,9 +8,9 @@ use super::{
 };
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
-    CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, COUNT_MAX, Count, ExecutorKind, FILES_MAX,
-    FailureKind, FileContent, GANG_MAX, OnDisconnect, Param, ParamKind, PlacementOptions, ProgramSpec, Retry,
-    RuntimeOptions, SHARES_MAX, Spread, TEXT_BYTES_MAX, TaskFile, TaskSpec, VolumeMount, json, limits,
+    CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, COUNT_MAX, Count, FILES_MAX, FailureKind, FileContent,
+    GANG_MAX, OnDisconnect, Param, ParamKind, PlacementOptions, ProgramSpec, Retry, RuntimeOptions,
+    SHARES_MAX, Spread, TEXT_BYTES_MAX, TaskFile, TaskSpec, VolumeMount, json, limits,
 };
 use crate::name::{NameKind, RESERVED_ENV_PREFIX, is_env_name, is_output_key};
 use crate::resources::{CPU, MEMORY, RESOURCES_MAX};
@@ -50,7 +50,7 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         // See `service`.
         service: _,
     } = task;
-    let RuntimeOptions { timeout, stop_grace, stop, share_sandbox, .. } = runtime;
+    let RuntimeOptions { timeout, stop_grace, stop, .. } = runtime;
     valid_task_name("name", name)?;
     check_templates(task, params)?;
     check_count(count, params)?;
@@ -87,31 +87,8 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     in_range("security.user", security.user, limits::USER)?;
     no_error("security", task.executor().and_then(|kind| security.validation_error_for(kind)))?;
     check_placement(placement, count)?;
-    if *share_sandbox {
-        check_shared_sandbox(task)?;
-    }
     no_error("env", task.secret_error())?;
     no_error("count", task.shard_error())
-}
-
-/// Rejects what would keep any node from sharing the task's sandbox.
-fn check_shared_sandbox(task: &TaskSpec) -> Checked {
-    let has_sandbox = matches!(task.executor(), Some(ExecutorKind::Exec | ExecutorKind::Fake));
-    ensure("share_sandbox", has_sandbox, "applies only to `exec` and `python` tasks; remove it")?;
-    ensure("share_sandbox", task.count != Count::Single, "requires `count` or `for_each`")?;
-    let conflicts = [
-        ("`preload`", task.python().is_some_and(|python| !python.preload.is_empty())),
-        ("secrets or connections", task.secrets().next().is_some()),
-        ("`volumes`", !task.volumes.is_empty()),
-        ("`security`", !task.security.is_default()),
-        (
-            "downloaded `files`",
-            task.files.iter().any(|file| matches!(file.content, FileContent::Download { .. })),
-        ),
-    ];
-    conflicts.into_iter().try_for_each(|(other, is_set)| {
-        ensure("share_sandbox", !is_set, format_args!("cannot be used with {other}; remove `share_sandbox`"))
-    })
 }
 
 /// Returns true if each task of the array has a `task.value`.

@@ -22,7 +22,7 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
         "warmup_ms: task.runtime.warmup.map(|time| time.0),",
     ),
     ("lib/types/src/job_spec/runtime.rs", "pub struct RuntimeOptions {^", "pub warmup: Option<Millis>,"),
-    ("lib/types/src/job_spec/runtime.rs", "5: share_sandbox^ });", ", 64: warmup since NEXT"),
+    ("lib/types/src/job_spec/runtime.rs", "4: stop^ });", ", 64: warmup since NEXT"),
     ("lib/types/src/job_spec/group.rs", "runtime: RuntimeOptions {^", "warmup: None,"),
     ("lib/types/src/fixtures.rs", "RuntimeOptions {^\n", "warmup: None,"),
     // After the previous edit, the first occurrence of this anchor no longer matches, so this entry patches
