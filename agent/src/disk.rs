@@ -54,6 +54,24 @@ pub trait Disk: Send {
     /// Returns an error if a directory cannot be created. Any of them may then exist, possibly incomplete.
     fn create(&mut self, dirs: &[NewDir], durability: Durability) -> io::Result<()>;
 
+    /// Appends to a file in the root directory, creating it if necessary. A sync also covers earlier appends.
+    ///
+    /// # Errors
+    /// Returns an error if the file cannot be written. If the disk is merely full, the file is unchanged.
+    fn append(&mut self, path: &str, bytes: &[u8], durability: Durability) -> io::Result<()>;
+
+    /// Creates empty directories with a common parent. Each is durable at the latest when a new file in it is synced.
+    ///
+    /// # Errors
+    /// Returns an error if a directory cannot be created. Any of them may then exist.
+    fn create_empty(&mut self, dirs: &[String]) -> io::Result<()>;
+
+    /// Makes the creations and removals in a directory durable, if it exists.
+    ///
+    /// # Errors
+    /// Returns an error if the fsync fails.
+    fn sync_dir(&mut self, dir: &str) -> io::Result<()>;
+
     /// Returns the sorted entry names of a directory, or an empty list if it does not exist.
     ///
     /// # Errors

@@ -1,23 +1,24 @@
-//! The journal: agent state that persists across restarts.
+//! The journal: agent state that persists across restarts (`docs/adr/0169`).
 //!
 //! ```text
 //! journal              ID, cluster, epochs and term; fsynced before the agent acts on them
-//! reported             the last acknowledged report; not fsynced
-//! attempts/<name>/
-//!   spec               the assignment; fsynced before anything runs, then immutable
-//!   state              start time and stop cause; not fsynced
-//!   end                the result; not fsynced, because the executor can report it again
-//!   forgotten          the server no longer tracks the attempt; its logs are retained for a while
+//! attempts.log         assignments, states, results and acknowledgments; fsynced before an assignment runs
+//! attempts/<name>/     the executor's files
+//!   assignment         only if it is too large for the log; fsynced
+//!   result             only if it is too large for the log; not fsynced, because the executor can report it again
 //! ```
-//! Unsynced files survive a process crash, but may be lost in a power failure. A power failure also
+//! Unsynced records survive a process crash, but may be lost in a power failure. A power failure also
 //! kills every attempt, so each one then gets the result that its executor reports, or counts as lost.
 //!
-//! A file with a bad checksum is treated as missing if a crash could have torn it. The agent refuses to start
-//! if a file is corrupt although it was fsynced before anything depended on it, or if an intact file has a
+//! A record with a bad checksum is treated as missing if a crash could have torn it. The agent refuses to start
+//! if one is corrupt although it was fsynced before anything depended on it, or if an intact one has a
 //! format that this release does not support.
 
+use std::collections::BTreeSet;
 use std::io;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use berth_proto::agent as wire;
 use berth_proto::convert::{assignment, report};
 use berth_shim::record::{self, Record};
@@ -30,9 +31,10 @@ pub use records::{State, StopCause};
 
 use crate::disk::{Disk, Durability, NewDir};
 use crate::protocol::{Assignment, HighestFence};
-use records::{Forgotten, Header, Reported};
+use log::{Change, Contents, LoggedAttempt, Payload};
+use records::Header;
 
-mod frame;
+mod log;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -53,11 +55,15 @@ const EMFILE: i32 = 24;
 /// System-wide limit on open files reached.
 const ENFILE: i32 = 23;
 const JOURNAL: &str = "journal";
-const REPORTED: &str = "reported";
-const SPEC: &str = "spec";
-const STATE: &str = "state";
-const END: &str = "end";
-const FORGOTTEN: &str = "forgotten";
+const LOG: &str = "attempts.log";
+const ASSIGNMENT: &str = "assignment";
+const RESULT: &str = "result";
+/// The size of the largest assignment that is stored in the log itself.
+const INLINE_ASSIGNMENT_BYTES_MAX: usize = 4 << 10;
+/// The same for a result. It is lower, because that file needs no fsync.
+const INLINE_RESULT_BYTES_MAX: usize = 1 << 10;
+/// The log grows by at least this much between two compactions.
+const GROWTH_BYTES_MIN: usize = 1 << 20;
 /// Scratch file for checking that the disk is writable.
 const SELF_TEST_FILE: &str = "trial";
 const SELF_TEST_BYTES: usize = 1 << 20;
@@ -115,6 +121,9 @@ pub struct Journal<D> {
     boot_id: String,
     header: Header,
     reported: u64,
+    /// The attempts that have been accepted and not removed.
+    names: BTreeSet<String>,
+    bytes_until_compaction: usize,
 }
 
 /// Returns the ID of the journal on `disk`, creating a journal with `new_id` if none exists.
@@ -130,7 +139,7 @@ pub fn load_or_create_id(disk: &mut impl Disk, new_id: JournalId) -> Result<Jour
 }
 
 impl<D: Disk> Journal<D> {
-    /// Opens the journal on `disk`, or creates one with `new_id`. Removes attempts whose spec was never fully
+    /// Opens the journal on `disk`, or creates one with `new_id`. Removes attempts whose assignment was never fully
     /// written, since they cannot have started.
     ///
     /// # Errors
@@ -141,29 +150,48 @@ impl<D: Disk> Journal<D> {
         new_id: JournalId,
         boot_id: &str,
     ) -> Result<(Journal<D>, Vec<JournalEntry>), Error> {
-        let header = read_header(&disk)?;
-        let existed = header.is_some();
-        let header = header.unwrap_or(Header::new(new_id));
-        let reported =
-            read::<Reported>(&disk, REPORTED)?.filter(|_| existed).map_or(0, |reported| reported.0);
-        let mut attempts = Vec::new();
-        for name in disk.list(ATTEMPTS).map_err(|source| read_error(ATTEMPTS, source))? {
-            match read_attempt(&disk, &name)? {
-                Some(entry) => attempts.push(entry),
-                // A failed removal is not fatal: the directory only wastes space, and the next startup tries
-                // again.
-                None => {
-                    if let Err(error) = remove(&mut disk, &name) {
-                        let error = &error as &dyn std::error::Error;
-                        tracing::warn!(attempt = name, error, "cannot remove the attempt directory");
-                    }
-                }
+        let header = match read_header(&disk)? {
+            Some(header) => header,
+            None => {
+                let header = Header::new(new_id);
+                write_header(&mut disk, &header)?;
+                header
+            }
+        };
+
+        let contents = read_log(&disk)?;
+        let dirs = list_attempts(&disk)?;
+        let entries = read_entries(&disk, &contents, &dirs)?;
+        let mut names: BTreeSet<String> = entries.iter().map(|entry| entry.assignment.name.clone()).collect();
+        let unassigned: Vec<String> = dirs.difference(&names).cloned().collect();
+        for name in &unassigned {
+            check_discardable(&disk, &contents, name)?;
+        }
+
+        // A power failure can lose a directory in which nothing was synced.
+        let missing: Vec<String> = names.difference(&dirs).map(|name| attempt_dir(name)).collect();
+        tolerate_shortage(ATTEMPTS, disk.create_empty(&missing))?;
+
+        for name in unassigned {
+            // The directory only wastes space, and the next startup tries again.
+            if let Err(error) = disk.remove(&attempt_dir(&name)) {
+                tracing::warn!(attempt = name.as_str(), %error, "cannot remove the attempt directory");
+                names.insert(name);
             }
         }
-        if !existed {
-            write_header(&mut disk, &header)?;
+
+        let mut journal = Journal {
+            disk,
+            boot_id: boot_id.to_owned(),
+            header,
+            reported: contents.reported,
+            names,
+            bytes_until_compaction: GROWTH_BYTES_MIN,
+        };
+        if !contents.attempts.is_empty() {
+            journal.compact(contents)?;
         }
-        Ok((Journal { disk, boot_id: boot_id.to_owned(), header, reported }, attempts))
+        Ok((journal, entries))
     }
 
     pub fn id(&self) -> JournalId {
@@ -198,7 +226,7 @@ impl<D: Disk> Journal<D> {
     /// Returns an error if the journal cannot be written.
     pub fn record_ack(&mut self, up_to: u64) -> Result<(), Error> {
         self.reported = up_to;
-        self.write(REPORTED, &Reported(up_to).encode())
+        self.record(&Change::Acknowledged { up_to })
     }
 
     /// Records new assignments so that none can start twice, even after a power failure. Their attempts may start once this returns.
@@ -206,23 +234,34 @@ impl<D: Disk> Journal<D> {
     /// # Errors
     /// Returns an error if the assignments cannot be written. None of the attempts may then be started.
     pub fn persist_assignments(&mut self, assignments: &[&Assignment]) -> Result<(), Error> {
-        let dirs: Vec<NewDir> = assignments
-            .iter()
-            .map(|assignment| NewDir {
-                dir: format!("{ATTEMPTS}/{}", assignment.name),
-                file: SPEC,
-                bytes: frame::encode(
-                    &self.boot_id,
-                    &assignment::to_proto(assignment, u32::MAX).encode_to_vec(),
-                ),
-            })
-            .collect();
-        if dirs.is_empty() {
-            return Ok(());
+        let mut lines = Vec::new();
+        let mut empty_dirs = Vec::new();
+        let mut dirs_with_file = Vec::new();
+        for accepted in assignments {
+            let dir = attempt_dir(&accepted.name);
+            let bytes = assignment::to_proto(accepted, u32::MAX).encode_to_vec();
+            let assignment = if bytes.len() <= INLINE_ASSIGNMENT_BYTES_MAX {
+                empty_dirs.push(dir);
+                Payload::Base64(BASE64.encode(bytes))
+            } else {
+                let crc = crc32c::crc32c(&bytes);
+                dirs_with_file.push(NewDir { dir, file: ASSIGNMENT, bytes });
+                Payload::File { crc }
+            };
+            let name = accepted.name.clone();
+            Change::Accepted { name, boot_id: self.boot_id.clone(), assignment }.encode_into(&mut lines);
         }
-        self.disk
-            .create(&dirs, Durability::Synced)
-            .map_err(|source| Error::Write { path: format!("{ATTEMPTS}/*/{SPEC}"), source })
+
+        self.disk.create_empty(&empty_dirs).map_err(|source| write_error(ATTEMPTS, source))?;
+        if !dirs_with_file.is_empty() {
+            self.disk
+                .create(&dirs_with_file, Durability::Synced)
+                .map_err(|source| write_error(ATTEMPTS, source))?;
+        }
+
+        self.append(&lines, Durability::Synced).map_err(|source| write_error(LOG, source))?;
+        self.names.extend(assignments.iter().map(|accepted| accepted.name.clone()));
+        Ok(())
     }
 
     /// Records an attempt's start time and stop cause.
@@ -230,7 +269,7 @@ impl<D: Disk> Journal<D> {
     /// # Errors
     /// Returns an error if the journal cannot be written.
     pub fn record_state(&mut self, name: &str, state: &State) -> Result<(), Error> {
-        self.write(&path(name, STATE), &state.encode())
+        self.record(&Change::Progressed { name: name.to_owned(), state: *state })
     }
 
     /// Records an attempt's result.
@@ -248,8 +287,20 @@ impl<D: Disk> Journal<D> {
             attempt: attempt.0,
             update: Some(report::update_to_proto(end)),
         };
-        let bytes = frame::encode(&self.boot_id, &end.encode_to_vec());
-        self.write(&path(name, END), &bytes)
+        let bytes = end.encode_to_vec();
+
+        let result = if bytes.len() <= INLINE_RESULT_BYTES_MAX {
+            Payload::Base64(BASE64.encode(bytes))
+        } else {
+            let file = path(name, RESULT);
+            match self.disk.write(&file, &bytes, Durability::Buffered) {
+                // The attempt was rejected because the disk was full, and the supervisor does not know yet.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+                written => tolerate_shortage(&file, written)?,
+            }
+            Payload::File { crc: crc32c::crc32c(&bytes) }
+        };
+        self.record(&Change::Ended { name: name.to_owned(), result })
     }
 
     /// Records that the server no longer tracks an attempt.
@@ -257,7 +308,7 @@ impl<D: Disk> Journal<D> {
     /// # Errors
     /// Returns an error if the journal cannot be written.
     pub fn record_forgotten(&mut self, name: &str, at: Timestamp) -> Result<(), Error> {
-        self.write(&path(name, FORGOTTEN), &Forgotten(at).encode())
+        self.record(&Change::Forgotten { name: name.to_owned(), at })
     }
 
     /// Checks that the disk is writable by writing enough data for a few attempts and freeing it again.
@@ -271,12 +322,16 @@ impl<D: Disk> Journal<D> {
         written.and(emptied)
     }
 
-    /// Removes an attempt's directory. The contents are deleted in the background.
+    /// Removes an attempt's directory. The contents are deleted in the background, and its records by the next compaction.
     ///
     /// # Errors
     /// Returns an error if the directory cannot be removed. The journal remains usable.
     pub fn remove(&mut self, name: &str) -> Result<(), Error> {
-        remove(&mut self.disk, name)
+        let dir = attempt_dir(name);
+        self.disk.remove(&dir).map_err(|source| write_error(&dir, source))?;
+
+        self.names.remove(name);
+        self.record(&Change::Removed { name: name.to_owned() })
     }
 
     /// Removes the node's copy of an uploaded directory.
@@ -317,25 +372,54 @@ impl<D: Disk> Journal<D> {
         Ok(())
     }
 
-    /// Writes a file without fsync. Its contents can be reconstructed, so a full disk is not an error.
-    ///
-    /// A missing attempt directory is not an error either. It means that the attempt was rejected because the
-    /// disk was full, and the supervisor has not been notified yet.
-    fn write(&mut self, path: &str, bytes: &[u8]) -> Result<(), Error> {
-        match self.disk.write(path, bytes, Durability::Buffered) {
-            Err(source) if is_resource_exhausted(&source) => {
-                tracing::warn!(path, %source, "cannot write the agent's journal");
-                Ok(())
-            }
-            Err(source) if source.kind() == io::ErrorKind::NotFound && path.starts_with(ATTEMPTS) => Ok(()),
-            result => result.map_err(|source| Error::Write { path: path.to_owned(), source }),
+    /// Appends a change without fsync, and compacts the log if that is due.
+    fn record(&mut self, change: &Change) -> Result<(), Error> {
+        let mut line = Vec::new();
+        change.encode_into(&mut line);
+        tolerate_shortage(LOG, self.append(&line, Durability::Buffered))?;
+        if self.bytes_until_compaction > 0 {
+            return Ok(());
         }
+
+        match read_log(&self.disk) {
+            Err(Error::Read { source, .. }) if is_resource_exhausted(&source) => Ok(()),
+            contents => self.compact(contents?),
+        }
+    }
+
+    fn append(&mut self, lines: &[u8], durability: Durability) -> io::Result<()> {
+        self.disk.append(LOG, lines, durability)?;
+        self.bytes_until_compaction = self.bytes_until_compaction.saturating_sub(lines.len());
+        Ok(())
+    }
+
+    /// Replaces the log with one that lacks the removed attempts. If the disk is full, the old one stays in use.
+    fn compact(&mut self, mut contents: Contents) -> Result<(), Error> {
+        contents.attempts.retain(|name, _| self.names.contains(name));
+        let lines = contents.encode();
+        self.bytes_until_compaction = lines.len().max(GROWTH_BYTES_MIN);
+
+        // A removed directory that came back after a power failure, without its records, would look like corruption.
+        let written =
+            self.disk.sync_dir(ATTEMPTS).and_then(|()| self.disk.write(LOG, &lines, Durability::Synced));
+        tolerate_shortage(LOG, written)
+    }
+}
+
+/// Ignores a lack of space or file descriptors, for a write that the agent can do without.
+fn tolerate_shortage(path: &str, written: io::Result<()>) -> Result<(), Error> {
+    match written {
+        Err(source) if is_resource_exhausted(&source) => {
+            tracing::warn!(path, %source, "cannot write the agent's journal");
+            Ok(())
+        }
+        written => written.map_err(|source| write_error(path, source)),
     }
 }
 
 fn write_header(disk: &mut impl Disk, header: &Header) -> Result<(), Error> {
     let written = disk.write(JOURNAL, &header.encode(), Durability::Synced);
-    written.map_err(|source| Error::Write { path: JOURNAL.to_owned(), source })
+    written.map_err(|source| write_error(JOURNAL, source))
 }
 
 /// Returns true for `ENOSPC` and `EDQUOT`.
@@ -352,6 +436,14 @@ fn path(name: &str, file: &str) -> String {
     format!("{ATTEMPTS}/{name}/{file}")
 }
 
+fn attempt_dir(name: &str) -> String {
+    format!("{ATTEMPTS}/{name}")
+}
+
+fn write_error(path: &str, source: io::Error) -> Error {
+    Error::Write { path: path.to_owned(), source }
+}
+
 fn read_error(path: &str, source: io::Error) -> Error {
     Error::Read { path: path.to_owned(), source }
 }
@@ -363,90 +455,107 @@ fn unsupported(path: &str, reason: impl std::fmt::Display) -> Error {
 /// Reads the journal header, or returns `None` if no journal exists yet. A crash cannot tear this file,
 /// because it is replaced by fsync and rename.
 fn read_header(disk: &impl Disk) -> Result<Option<Header>, Error> {
-    let header = read::<Header>(disk, JOURNAL)?;
-    if header.is_none() && disk.read(JOURNAL).map_err(|source| read_error(JOURNAL, source))?.is_some() {
-        let reason = "checksum mismatch".to_owned();
-        return Err(Error::Corrupt { path: JOURNAL.to_owned(), reason });
+    if let Some(bytes) = read(disk, JOURNAL)? {
+        return match Header::decode(&bytes) {
+            Ok(header) => Ok(Some(header)),
+            Err(record::Error::Torn) => {
+                Err(Error::Corrupt { path: JOURNAL.to_owned(), reason: "checksum mismatch".to_owned() })
+            }
+            Err(error) => Err(unsupported(JOURNAL, error)),
+        };
     }
+
     // The header is always written before the first attempt, so attempts without a header indicate
     // corruption. Creating a new journal would restart report numbering, and the servers would mark the
     // existing attempts as lost.
-    if header.is_none() && !disk.list(ATTEMPTS).map_err(|source| read_error(ATTEMPTS, source))?.is_empty() {
-        let reason = format!("the file is missing, but `{ATTEMPTS}` is not empty");
+    if !list_attempts(disk)?.is_empty() || read(disk, LOG)?.is_some() {
+        let reason = "the file is missing, but attempts have been recorded".to_owned();
         return Err(Error::Corrupt { path: JOURNAL.to_owned(), reason });
     }
-    Ok(header)
+    Ok(None)
 }
 
-/// Reads a record. Returns `None` if the file is missing or torn.
-fn read<R: Record>(disk: &impl Disk, path: &str) -> Result<Option<R>, Error> {
-    let Some(bytes) = disk.read(path).map_err(|source| read_error(path, source))? else { return Ok(None) };
-    match R::decode(&bytes) {
-        Ok(record) => Ok(Some(record)),
-        Err(record::Error::Torn) => Ok(None),
-        Err(error) => Err(unsupported(path, error)),
-    }
+fn read(disk: &impl Disk, path: &str) -> Result<Option<Vec<u8>>, Error> {
+    disk.read(path).map_err(|source| read_error(path, source))
 }
 
-/// Reads a message and the ID of the boot that wrote it. Returns `None` if the file is missing or torn.
-fn read_message<M: Message + Default>(disk: &impl Disk, path: &str) -> Result<Option<(String, M)>, Error> {
-    let Some(bytes) = disk.read(path).map_err(|source| read_error(path, source))? else { return Ok(None) };
-    match frame::decode(&bytes) {
-        Ok((boot_id, body)) => {
-            let message = M::decode(body).map_err(|error| unsupported(path, error))?;
-            Ok(Some((boot_id.to_owned(), message)))
+fn read_log(disk: &impl Disk) -> Result<Contents, Error> {
+    let lines = read(disk, LOG)?.unwrap_or_default();
+    Contents::decode(&lines).map_err(|_| unsupported(LOG, "it has an unknown kind of record"))
+}
+
+fn list_attempts(disk: &impl Disk) -> Result<BTreeSet<String>, Error> {
+    let names = disk.list(ATTEMPTS).map_err(|source| read_error(ATTEMPTS, source))?;
+    Ok(names.into_iter().collect())
+}
+
+/// Returns the attempts that have an intact assignment and have not been removed. `dirs` are the existing directories.
+fn read_entries(
+    disk: &impl Disk,
+    contents: &Contents,
+    dirs: &BTreeSet<String>,
+) -> Result<Vec<JournalEntry>, Error> {
+    let mut entries = Vec::new();
+    for (name, logged) in &contents.attempts {
+        // A power failure can undo the removal of a directory, which then has to be repeated.
+        if !logged.is_removed || dirs.contains(name) {
+            entries.extend(read_entry(disk, name, logged)?);
         }
-        Err(frame::Error::Torn) => Ok(None),
-        Err(frame::Error::Version(version)) => Err(unsupported(path, format!("format version {version}"))),
     }
+    Ok(entries)
 }
 
-fn remove(disk: &mut impl Disk, name: &str) -> Result<(), Error> {
-    let dir = format!("{ATTEMPTS}/{name}");
-    disk.remove(&dir).map_err(|source| Error::Write { path: dir.clone(), source })
-}
-
-/// Returns true for the files that the journal writes into an attempt's directory.
-fn is_journal_file(file: &str) -> bool {
-    [SPEC, STATE, END, FORGOTTEN].contains(&file.strip_suffix(".new").unwrap_or(file))
-}
-
-/// Reads an attempt from the journal. Returns `None` if it was never accepted, or if its spec is unreadable
-/// and either was never synced or is no longer needed.
-fn read_attempt(disk: &impl Disk, name: &str) -> Result<Option<JournalEntry>, Error> {
-    let spec = path(name, SPEC);
-    let forgotten = read::<Forgotten>(disk, &path(name, FORGOTTEN))?.map(|forgotten| forgotten.0);
-    let found = read_message::<wire::Assignment>(disk, &spec)?;
-    let Some((boot_id, assignment)) = found else {
-        // A synced spec is durable before an executor sees the attempt, so any file written by an executor proves
-        // that the spec was once complete. The journal's own files prove nothing: if the agent crashes before
-        // the fsync, the next agent process can still read the spec from the page cache and record a result.
-        let dir = format!("{ATTEMPTS}/{name}");
-        let files = disk.list(&dir).map_err(|source| read_error(&dir, source))?;
-        return match files.iter().find(|file| !is_journal_file(file)) {
-            Some(file) if forgotten.is_none() => {
-                let reason = format!("the file is incomplete, but the attempt already wrote `{file}`");
-                Err(Error::Corrupt { path: spec, reason })
-            }
-            Some(_) | None => Ok(None),
-        };
+fn read_entry(disk: &impl Disk, name: &str, logged: &LoggedAttempt) -> Result<Option<JournalEntry>, Error> {
+    let Some((boot_id, payload)) = &logged.accepted else { return Ok(None) };
+    let Some(message) = read_message::<wire::Assignment>(disk, payload, &path(name, ASSIGNMENT))? else {
+        return Ok(None);
     };
-    let assignment = assignment::from_proto(assignment).map_err(|error| unsupported(&spec, error))?;
+    let assignment = assignment::from_proto(message).map_err(|error| unsupported(LOG, error))?;
     if assignment.name != name {
-        return Err(unsupported(
-            &spec,
-            format!("it contains the assignment for a different attempt, {}", assignment.name),
-        ));
+        return Err(unsupported(LOG, format!("attempt {name} has the assignment of {}", assignment.name)));
     }
-    let end = path(name, END);
-    let end = match read_message::<wire::AttemptReport>(disk, &end)? {
-        Some((_, written)) => {
-            let update = report::update_from_proto(written.update);
-            let update = update.map_err(|error| unsupported(&end, error))?;
-            (written.attempt == assignment.attempt.0).then_some(update)
-        }
-        None => None,
+
+    let mut end = None;
+    if let Some(payload) = &logged.result
+        && let Some(result) = read_message::<wire::AttemptReport>(disk, payload, &path(name, RESULT))?
+        && result.attempt == assignment.attempt.0
+    {
+        end = Some(report::update_from_proto(result.update).map_err(|error| unsupported(LOG, error))?);
+    }
+
+    let state = logged.state.unwrap_or_default();
+    Ok(Some(JournalEntry { assignment, boot_id: boot_id.clone(), state, end, forgotten: logged.forgotten }))
+}
+
+/// Decodes a payload. Returns `None` if it is stored in `file`, and that is missing or torn.
+fn read_message<M: Message + Default>(
+    disk: &impl Disk,
+    payload: &Payload,
+    file: &str,
+) -> Result<Option<M>, Error> {
+    let bytes = match payload {
+        Payload::Base64(text) => BASE64.decode(text).map_err(|error| unsupported(LOG, error))?,
+        Payload::File { crc } => match read(disk, file)? {
+            Some(bytes) if crc32c::crc32c(&bytes) == *crc => bytes,
+            Some(_) | None => return Ok(None),
+        },
     };
-    let state = read(disk, &path(name, STATE))?.unwrap_or_default();
-    Ok(Some(JournalEntry { assignment, boot_id, state, end, forgotten }))
+    M::decode(bytes.as_slice()).map(Some).map_err(|error| unsupported(LOG, error))
+}
+
+/// Checks that the attempt of a directory without an assignment either never started or is no longer needed.
+fn check_discardable(disk: &impl Disk, contents: &Contents, name: &str) -> Result<(), Error> {
+    if contents.attempts.get(name).is_some_and(|logged| logged.forgotten.is_some()) {
+        return Ok(());
+    }
+
+    // An assignment is durable before an executor sees it, so an executor's file proves that it was once intact.
+    let dir = attempt_dir(name);
+    for file in disk.list(&dir).map_err(|source| read_error(&dir, source))? {
+        if ![ASSIGNMENT, RESULT].contains(&file.trim_end_matches(".new")) {
+            let reason = format!("attempt {name} has no intact assignment, but already wrote `{file}`");
+            return Err(Error::Corrupt { path: LOG.to_owned(), reason });
+        }
+    }
+    Ok(())
 }

@@ -23,14 +23,23 @@ pub const TRASH: &str = "trash";
 #[derive(Debug, Clone)]
 pub struct FsDisk {
     root: PathBuf,
-    /// Directories whose entries in the root directory are known to be durable.
-    synced_dirs: BTreeSet<PathBuf>,
+    /// Files and directories whose entries in the root directory are known to be durable.
+    durable_entries: BTreeSet<PathBuf>,
 }
 
 impl FsDisk {
     /// Creates a disk rooted at `root`, which must be an existing directory.
     pub fn new(root: PathBuf) -> FsDisk {
-        FsDisk { root, synced_dirs: BTreeSet::new() }
+        FsDisk { root, durable_entries: BTreeSet::new() }
+    }
+
+    /// Makes an entry of the root directory durable, unless it already is.
+    fn sync_entry(&mut self, path: &Path) -> io::Result<()> {
+        if !self.durable_entries.contains(path) {
+            sync_dir(&self.root)?;
+            self.durable_entries.insert(path.to_owned());
+        }
+        Ok(())
     }
 }
 
@@ -111,10 +120,12 @@ impl Disk for FsDisk {
             return Ok(());
         }
         let temp = path.with_extension("new");
-        let file = write_file(&temp, bytes)?;
+        // A partial copy would take the last free space of a full disk.
+        let file = write_file(&temp, bytes).inspect_err(|_| drop(fs::remove_file(&temp)))?;
         if durability == Durability::Synced {
             file.sync_data()?;
         }
+        self.durable_entries.remove(&path);
         fs::rename(&temp, &path)?;
         match (durability, path.parent()) {
             (Durability::Synced, Some(parent)) => sync_dir(parent),
@@ -148,11 +159,43 @@ impl Disk for FsDisk {
         for parent in &parents {
             sync_dir(parent)?;
         }
-        if !parents.is_subset(&self.synced_dirs) {
-            sync_dir(&self.root)?;
-            self.synced_dirs.append(&mut parents);
+        parents.iter().try_for_each(|parent| self.sync_entry(parent))
+    }
+
+    fn append(&mut self, path: &str, bytes: &[u8], durability: Durability) -> io::Result<()> {
+        let path = self.root.join(path);
+        let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
+        if durability == Durability::Synced {
+            self.sync_entry(&path)?;
         }
-        Ok(())
+
+        let length = file.metadata()?.len();
+        let written = file.write_all(bytes).and_then(|()| match durability {
+            Durability::Synced => file.sync_data(),
+            Durability::Buffered => Ok(()),
+        });
+        if written.is_err() {
+            let _ = file.set_len(length);
+        }
+        written
+    }
+
+    fn create_empty(&mut self, dirs: &[String]) -> io::Result<()> {
+        let Some(parent) = dirs.first().and_then(|dir| Path::new(dir).parent()) else { return Ok(()) };
+        let parent = self.root.join(parent);
+        fs::create_dir_all(&parent)?;
+        self.sync_entry(&parent)?;
+
+        for dir in dirs {
+            DirBuilder::new().recursive(true).mode(0o700).create(self.root.join(dir))?;
+        }
+
+        let parent = File::open(parent)?;
+        if fsync::persists_new_entries(&parent) { Ok(()) } else { parent.sync_all() }
+    }
+
+    fn sync_dir(&mut self, dir: &str) -> io::Result<()> {
+        not_found_as_none(sync_dir(&self.root.join(dir))).map(drop)
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
@@ -177,6 +220,18 @@ impl Disk for FsDisk {
 mod tests {
     use super::*;
 
+    /// Writes like the agent and then like a shim. Neither of them syncs the attempt's directory.
+    fn run_attempt(disk: &mut FsDisk) -> io::Result<()> {
+        disk.append("log", b"", Durability::Synced)?;
+        disk.create_empty(&["attempts/last".to_owned()])?;
+        disk.append("log", b"x", Durability::Synced)?;
+
+        let exit = disk.root.join("attempts/last/exit.rec");
+        let file = write_file(&exit.with_extension("tmp"), b"x")?;
+        fs::rename(exit.with_extension("tmp"), &exit)?;
+        fsync::sync_new(&file, &exit)
+    }
+
     #[test]
     fn new_directories_survive_power_loss() {
         for format in ["mkfs.ext4 -q", "mkfs.ext4 -q -O ^has_journal", "mkfs.xfs -q", "mkfs.btrfs -q"] {
@@ -197,11 +252,12 @@ mod tests {
             let mut disk = FsDisk::new(home.path().join("data"));
             let created = disk
                 .create(&[new(0)], Durability::Synced)
-                .and_then(|()| disk.create(&Vec::from_iter((1..30).map(new)), Durability::Synced));
+                .and_then(|()| disk.create(&Vec::from_iter((1..28).map(new)), Durability::Synced))
+                .and_then(|()| run_attempt(&mut disk));
             // Simulate a power failure by copying the disk image, which contains only what the file system
             // has flushed.
             let after = run(
-                "cp disk copy; umount data; mount -o loop copy data; cat data/attempts/*/spec || true; umount data",
+                "cp disk copy; umount data; mount -o loop copy data; cat data/log data/attempts/*/* || true; umount data",
             );
             created.unwrap();
             assert_eq!(after.stdout, [b'x'; 30], "{format}: {after:?}");

@@ -16,6 +16,8 @@ pub struct SimulatedDisk {
     files: BTreeMap<String, Vec<u8>>,
     /// The last durable contents of each file with unsynced writes; `None` if the file did not exist.
     durable: BTreeMap<String, Option<Vec<u8>>>,
+    /// The directories that were created empty, and whether each is durable.
+    dirs: BTreeMap<String, bool>,
     writes: u64,
     fails_at: Option<u64>,
     skips_fsync: bool,
@@ -75,6 +77,7 @@ impl SimulatedDisk {
     pub fn power_loss(&mut self, seed: u64) {
         self.fails_at = None;
         let mut rng = Jitter::new(seed);
+        self.dirs.retain(|_, is_durable| std::mem::replace(is_durable, true) || rng.below(2) == 0);
         for (path, old) in std::mem::take(&mut self.durable) {
             let outcome = rng.below(3);
             if outcome == 0 {
@@ -83,8 +86,13 @@ impl SimulatedDisk {
             self.torn += 1;
             match (outcome, self.files.get_mut(&path)) {
                 (1, Some(bytes)) => {
-                    let keep = rng.below(u64::try_from(bytes.len()).unwrap_or(u64::MAX).max(1));
-                    bytes.truncate(usize::try_from(keep).unwrap_or(0));
+                    // Appending does not damage what was already durable.
+                    let intact = match &old {
+                        Some(old) if bytes.starts_with(old) => old.len(),
+                        Some(_) | None => 0,
+                    };
+                    let keep = rng.below(u64::try_from(bytes.len() - intact).unwrap_or(u64::MAX).max(1));
+                    bytes.truncate(intact + usize::try_from(keep).unwrap_or(0));
                 }
                 _ => match old {
                     Some(old) => drop(self.files.insert(path, old)),
@@ -121,7 +129,8 @@ impl SimulatedDisk {
             return true;
         };
         let dir = format!("attempts/{name}/");
-        self.files.keys().any(|file| file.starts_with(&dir))
+        self.dirs.contains_key(dir.trim_end_matches('/'))
+            || self.files.keys().any(|file| file.starts_with(&dir))
     }
 
     fn put(&mut self, path: String, bytes: Vec<u8>, durability: Durability) {
@@ -172,12 +181,49 @@ impl Disk for SimulatedDisk {
         Ok(())
     }
 
+    fn append(&mut self, path: &str, bytes: &[u8], durability: Durability) -> io::Result<()> {
+        self.check_alive()?;
+        let counted = self.count_write();
+        if self.full || self.no_descriptors {
+            return counted;
+        }
+
+        self.durable.entry(path.to_owned()).or_insert_with(|| self.files.get(path).cloned());
+        let written = if counted.is_ok() { bytes } else { &bytes[..bytes.len() / 2] };
+        self.files.entry(path.to_owned()).or_default().extend_from_slice(written);
+        counted?;
+
+        if durability == Durability::Synced && !self.skips_fsync {
+            self.count_write()?;
+            self.durable.remove(path);
+        }
+        Ok(())
+    }
+
+    fn create_empty(&mut self, dirs: &[String]) -> io::Result<()> {
+        for dir in dirs {
+            self.count_write()?;
+            self.dirs.entry(dir.clone()).or_insert(false);
+        }
+        Ok(())
+    }
+
+    fn sync_dir(&mut self, dir: &str) -> io::Result<()> {
+        self.check_alive()?;
+        let prefix = format!("{dir}/");
+        for (path, is_durable) in &mut self.dirs {
+            *is_durable |= path.starts_with(&prefix) && !self.skips_fsync;
+        }
+        Ok(())
+    }
+
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         self.check_alive()?;
         let prefix = format!("{dir}/");
         let names: BTreeSet<String> = self
             .files
             .keys()
+            .chain(self.dirs.keys())
             .filter_map(|path| path.strip_prefix(&prefix))
             .filter_map(|rest| rest.split('/').next())
             .map(str::to_owned)
@@ -194,6 +240,7 @@ impl Disk for SimulatedDisk {
             self.count_write()?;
         }
         let prefix = format!("{dir}/");
+        self.dirs.remove(dir);
         self.files.retain(|path, _| !path.starts_with(&prefix));
         self.durable.retain(|path, _| !path.starts_with(&prefix));
         Ok(())

@@ -1,4 +1,4 @@
-//! The journal's small text files.
+//! The journal's header, and the state of an attempt.
 
 use berth_shim::record::Record;
 use berth_types::id::JournalId;
@@ -21,15 +21,7 @@ impl Header {
     }
 }
 
-/// Contents of the `reported` file: the sequence number of the last acknowledged report.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Reported(pub(super) u64);
-
-/// Contents of the `forgotten` file: when the server stopped tracking the attempt.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Forgotten(pub(super) Timestamp);
-
-/// Contents of the `state` file: the progress of an attempt.
+/// The progress of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct State {
     /// When the attempt's process started, as wall-clock time and as time since boot.
@@ -60,16 +52,4 @@ pub enum StopCause {
 
 impl Record for Header {
     const KIND: &'static str = "journal";
-}
-
-impl Record for Reported {
-    const KIND: &'static str = "reported";
-}
-
-impl Record for Forgotten {
-    const KIND: &'static str = "forgotten";
-}
-
-impl Record for State {
-    const KIND: &'static str = "state";
 }

@@ -4,7 +4,7 @@ use berth_types::reason::EndReason;
 use super::*;
 use crate::clock::BootTime;
 use crate::disk::{FsDisk, SimulatedDisk};
-use crate::fixtures::start;
+use crate::fixtures::{sample_launch, start, start_with};
 
 const NEW_ID: JournalId = JournalId(1);
 const BOOT: &str = "boot-1";
@@ -77,73 +77,86 @@ fn missing_header_with_attempts_is_corruption() {
     assert!(!home.path().join("journal").exists());
 }
 
-#[test]
-fn torn_spec_discards_the_attempt() {
+/// Returns a disk with one accepted attempt, and its log.
+fn disk_with_attempt() -> (SimulatedDisk, Vec<u8>) {
     let (mut journal, _) = open(SimulatedDisk::new());
     journal.persist_assignments(&[&start(1)]).unwrap();
     let disk = journal.into_disk();
-    let bytes = disk.read("attempts/a1/spec").unwrap().unwrap();
-    for length in 0..bytes.len() {
+    let lines = disk.read(LOG).unwrap().unwrap();
+    (disk, lines)
+}
+
+fn assignments(disk: SimulatedDisk) -> Vec<Assignment> {
+    open(disk).1.into_iter().map(|entry| entry.assignment).collect()
+}
+
+#[test]
+fn torn_assignment_is_discarded_and_later_ones_are_kept() {
+    let (disk, lines) = disk_with_attempt();
+    for length in 0..lines.len() - 1 {
         let mut torn = disk.clone();
-        torn.write("attempts/a1/spec", &bytes[..length], Durability::Synced).unwrap();
-        let (journal, entries) = open(torn);
-        assert_eq!(entries, []);
-        assert_eq!(journal.into_disk().list(ATTEMPTS).unwrap(), Vec::<String>::new());
+        torn.write(LOG, &lines[..length], Durability::Synced).unwrap();
+        let (mut journal, _) = open(torn);
+        journal.persist_assignments(&[&start(2)]).unwrap();
+        assert_eq!(journal.disk.list(ATTEMPTS).unwrap(), ["a2"]);
+        assert_eq!(assignments(journal.into_disk()), [start(2)]);
     }
 }
 
 #[test]
-fn bit_flip_in_unstarted_spec_discards_the_attempt() {
-    let (mut journal, _) = open(SimulatedDisk::new());
-    journal.persist_assignments(&[&start(1)]).unwrap();
-    let disk = journal.into_disk();
-    let bytes = disk.read("attempts/a1/spec").unwrap().unwrap();
-    for position in 0..bytes.len() {
-        let mut flipped = bytes.clone();
+fn bit_flip_prevents_startup_only_if_the_attempt_may_be_running() {
+    let (disk, lines) = disk_with_attempt();
+    for position in 0..lines.len() {
+        let mut flipped = lines.clone();
         flipped[position] ^= 4;
         let mut disk = disk.clone();
-        disk.write("attempts/a1/spec", &flipped, Durability::Synced).unwrap();
-        match Journal::open(disk, NEW_ID, BOOT) {
-            Ok((_, entries)) => assert_eq!(entries, [], "{position}"),
-            // Corrupting the version digit makes the file look like it was written by another release.
-            Err(error) => {
-                assert!(matches!(error, Error::Unsupported { .. }) && position == 14, "{position}: {error}")
-            }
-        }
+        disk.write(LOG, &flipped, Durability::Synced).unwrap();
+        assert_eq!(assignments(disk.clone()), []);
+
+        disk.write("attempts/a1/order.rec", b"", Durability::Synced).unwrap();
+        assert!(matches!(Journal::open(disk.clone(), NEW_ID, BOOT), Err(Error::Corrupt { .. })));
+
+        Change::Forgotten { name: "a1".into(), at: Timestamp(5) }.encode_into(&mut flipped);
+        disk.write(LOG, &flipped, Durability::Synced).unwrap();
+        assert_eq!(assignments(disk), []);
     }
 }
 
 #[test]
-fn corrupt_spec_of_started_attempt_prevents_startup() {
-    for executor_file in ["order.rec", "exit.rec", "container.rec", "log/stdout.0"] {
-        let (mut journal, _) = open(SimulatedDisk::new());
-        journal.persist_assignments(&[&start(1), &start(2)]).unwrap();
-        let mut disk = journal.into_disk();
-        disk.write("attempts/a1/spec", b"berth-journal 1 ", Durability::Synced).unwrap();
-        disk.write(&format!("attempts/a1/{executor_file}"), b"", Durability::Synced).unwrap();
-        let error = Journal::open(disk.clone(), NEW_ID, BOOT).unwrap_err();
-        assert!(matches!(&error, Error::Corrupt { path, .. } if path == "attempts/a1/spec"), "{error}");
-        assert_eq!(
-            disk.list(ATTEMPTS).unwrap(),
-            ["a1", "a2"],
-            "possibly running attempts must not be removed"
-        );
-        // Corruption is harmless once the server has forgotten the attempt.
-        disk.write("attempts/a1/forgotten", &Forgotten(Timestamp(5)).encode(), Durability::Synced).unwrap();
-        assert_eq!(open(disk).1.len(), 1);
+fn compaction_bounds_the_log_and_drops_only_removed_attempts() {
+    let (mut journal, _) = open(disk_with_attempt().0);
+    let mut launch = sample_launch();
+    launch.env.push(("B".into(), "x".repeat(3_000)));
+    for attempt in 2..600 {
+        journal.persist_assignments(&[&start_with(attempt, launch.clone())]).unwrap();
+        journal.remove(&format!("a{attempt}")).unwrap();
     }
+    assert!(journal.disk.read(LOG).unwrap().unwrap().len() < GROWTH_BYTES_MIN * 11 / 10);
+
+    let (journal, _) = open(journal.into_disk());
+    assert_eq!(read_log(&journal.disk).unwrap().attempts.len(), 1);
+    assert_eq!(assignments(journal.into_disk()), [start(1)]);
 }
 
 #[test]
-fn torn_spec_with_only_journal_files_is_discarded() {
+fn opens_on_a_full_disk() {
+    let (mut disk, _) = disk_with_attempt();
+    disk.set_full(true);
+    assert_eq!(assignments(disk), [start(1)]);
+}
+
+#[test]
+fn large_assignment_is_durable_outside_the_log() {
+    let mut launch = sample_launch();
+    launch.env.push(("B".into(), "x".repeat(INLINE_ASSIGNMENT_BYTES_MAX)));
+    let large = start_with(1, launch);
     let (mut journal, _) = open(SimulatedDisk::new());
-    journal.persist_assignments(&[&start(1)]).unwrap();
-    journal.record_state("a1", &State { started: None, stop: Some(StopCause::Requested) }).unwrap();
-    journal.record_result("a1", AttemptHandle(1), &sample_result()).unwrap();
+    journal.persist_assignments(&[&large]).unwrap();
+
     let mut disk = journal.into_disk();
-    disk.write("attempts/a1/end.new", b"", Durability::Buffered).unwrap();
-    disk.write("attempts/a1/spec", b"berth-journal 1 ", Durability::Synced).unwrap();
-    assert_eq!(open(disk).1, []);
+    disk.power_loss(1);
+    assert!(disk.read(LOG).unwrap().unwrap().len() < 200);
+    assert_eq!(assignments(disk), [large]);
 }
 
 #[test]
@@ -178,14 +191,18 @@ fn unsupported_format_prevents_startup() {
     };
     let invalid_assignment =
         wire::Assignment { attempt: 1, name: "a1".into(), ..wire::Assignment::default() };
-    let spec = "attempts/a1/spec";
+    let accepted = |message: &[u8]| {
+        let mut line = Vec::new();
+        let assignment = Payload::Base64(BASE64.encode(message));
+        Change::Accepted { name: "a1".into(), boot_id: BOOT.into(), assignment }.encode_into(&mut line);
+        line
+    };
     for (path, bytes) in [
         ("journal", with_newer_version("journal", "berth-record 1", "berth-record 2")),
-        (spec, with_newer_version(spec, "berth-journal 1", "berth-journal 2")),
-        (spec, frame::encode(BOOT, &invalid_assignment.encode_to_vec())),
-        (spec, frame::encode(BOOT, b"\xff\xff\xff")),
-        (spec, frame::encode(BOOT, &assignment::to_proto(&start(2), u32::MAX).encode_to_vec())),
-        ("attempts/a1/end", frame::encode(BOOT, &wire::AttemptReport::default().encode_to_vec())),
+        (LOG, format!("{:08x} []", crc32c::crc32c(b"[]")).into_bytes()),
+        (LOG, accepted(&invalid_assignment.encode_to_vec())),
+        (LOG, accepted(b"\xff\xff\xff")),
+        (LOG, accepted(&assignment::to_proto(&start(2), u32::MAX).encode_to_vec())),
     ] {
         let mut disk = disk.clone();
         disk.write(path, &bytes, Durability::Synced).unwrap();

@@ -7,7 +7,7 @@ use berth_types::model::Usage;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Timestamp;
 
-use super::{ATTEMPTS, Error, JournalEntry, StopCause, VOLUMES, read_attempt, read_error};
+use super::{Error, JournalEntry, StopCause, VOLUMES, list_attempts, read_entries, read_error, read_log};
 use crate::disk::Disk;
 use crate::protocol::Intent;
 
@@ -20,14 +20,14 @@ pub fn read(
     is_wanted: impl Fn(AttemptHandle) -> bool,
     now: Timestamp,
 ) -> Result<(Vec<RecoveredAttempt>, Vec<String>), Error> {
-    let list = |dir| disk.list(dir).map_err(|source| read_error(dir, source));
-    let mut recovered = Vec::new();
-    for name in list(ATTEMPTS)? {
-        let entry = read_attempt(disk, &name)?.filter(|entry| is_wanted(entry.assignment.attempt));
-        recovered.extend(entry.and_then(|entry| to_recovered_attempt(entry, now)));
-    }
-    recovered.sort_by_key(|attempt| attempt.attempt);
-    Ok((recovered, list(VOLUMES)?))
+    let contents = read_log(disk)?;
+    let mut entries = read_entries(disk, &contents, &list_attempts(disk)?)?;
+    entries.retain(|entry| is_wanted(entry.assignment.attempt));
+    entries.sort_by_key(|entry| entry.assignment.attempt);
+
+    let recovered = entries.into_iter().filter_map(|entry| to_recovered_attempt(entry, now)).collect();
+    let volumes = disk.list(VOLUMES).map_err(|source| read_error(VOLUMES, source))?;
+    Ok((recovered, volumes))
 }
 
 fn to_recovered_attempt(entry: JournalEntry, now: Timestamp) -> Option<RecoveredAttempt> {

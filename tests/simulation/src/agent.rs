@@ -98,6 +98,18 @@ impl Disk for SharedDisk {
         self.lock().create(dirs, durability)
     }
 
+    fn append(&mut self, path: &str, bytes: &[u8], durability: Durability) -> io::Result<()> {
+        self.lock().append(path, bytes, durability)
+    }
+
+    fn create_empty(&mut self, dirs: &[String]) -> io::Result<()> {
+        self.lock().create_empty(dirs)
+    }
+
+    fn sync_dir(&mut self, dir: &str) -> io::Result<()> {
+        self.lock().sync_dir(dir)
+    }
+
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         self.lock().list(dir)
     }

@@ -1,7 +1,6 @@
 //! Crash tests: the agent fails at each write in turn, with and without a power failure.
 
 use super::*;
-use crate::disk::Durability;
 
 /// Keeps resending the assignments until the leader has a result for each attempt.
 fn converge(harness: &mut Harness, wanted: &[u64]) -> Result<(), journal::Error> {
@@ -257,8 +256,8 @@ fn undeletable_directory_is_not_fatal() {
     assert_eq!((stats.forgotten, stats.failed_removals > 1), (2, true), "{stats:?}");
     assert!(stats.failed_removals < 50, "removals are retried too often: {stats:?}");
     let mut disk = harness.kill_agent();
-    // The spec is empty, as after an incomplete deletion.
-    disk.write("attempts/a1/spec", b"", Durability::Synced).unwrap();
+    // This directory has no assignment, so the agent tries to remove it at startup.
+    disk.create_empty(&["attempts/a3".to_owned()]).unwrap();
     harness.start_agent(disk).unwrap();
     harness.disk().set_deny_removals(false);
     harness.advance(25 * 3600 * 1000).unwrap();

@@ -22,9 +22,12 @@ const SYNCS_DIR_ENTRY: [FsType; 3] = [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_S
 /// Returns an error if an fsync fails.
 pub fn sync_new(file: &File, path: &Path) -> io::Result<()> {
     file.sync_all()?;
-    let entry_is_durable =
-        fstatfs(file).is_ok_and(|found| SYNCS_DIR_ENTRY.contains(&found.filesystem_type()));
-    if entry_is_durable { Ok(()) } else { sync_parent(path) }
+    if persists_new_entries(file) { Ok(()) } else { sync_parent(path) }
+}
+
+/// Returns true if, on the file system of `file`, syncing a new file also persists its name and any new directories above it.
+pub fn persists_new_entries(file: &File) -> bool {
+    fstatfs(file).is_ok_and(|found| SYNCS_DIR_ENTRY.contains(&found.filesystem_type()))
 }
 
 /// Opens the task's output file in an attempt directory, or returns `None` if there is none. The task

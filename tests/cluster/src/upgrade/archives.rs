@@ -137,8 +137,9 @@ async fn create_history(cluster: &mut Cluster) -> Result<Vec<String>> {
         until("the task", READY_TIMEOUT, async || Ok(attempts::running(&agent)?.pop_first())).await?;
     cluster.stop_server(0).await?;
     fs::write(gate.join("open"), "")?;
-    let end = agent.join("attempts").join(name).join("end");
-    until("the attempt's result in the journal", READY_TIMEOUT, async || Ok(end.exists().then_some(())))
+    let result = format!(r#""Ended":{{"name":"{name}""#);
+    let has_result = || fs::read_to_string(agent.join("attempts.log")).is_ok_and(|log| log.contains(&result));
+    until("the attempt's result in the journal", READY_TIMEOUT, async || Ok(has_result().then_some(())))
         .await?;
     cluster.stop_agent(0).await?;
     Ok(runs)

@@ -151,6 +151,18 @@ impl Disk for NoDisk {
         Ok(())
     }
 
+    fn append(&mut self, _: &str, _: &[u8], _: Durability) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn create_empty(&mut self, _: &[String]) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync_dir(&mut self, _: &str) -> io::Result<()> {
+        Ok(())
+    }
+
     fn list(&self, _: &str) -> io::Result<Vec<String>> {
         Ok(Vec::new())
     }
