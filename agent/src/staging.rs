@@ -1,6 +1,6 @@
 //! Fetches an attempt's upload and inputs before its executor starts it, and stores its outputs before the supervisor learns its
-//! result (`docs/adr/0111`). It also holds a start back until the names of services have arrived, and a stop until
-//! traffic has drained (`docs/adr/0121`). A container's image is pinned and pulled last, because its name can be an
+//! result (`docs/adr/0111`). It also holds a start back until the names of services and the tokens of node identities
+//! have arrived, and a stop until traffic has drained (`docs/adr/0121`). A container's image is pinned and pulled last, because its name can be an
 //! input. Other attempts pass straight through.
 //!
 //! Nothing here is journaled. To the supervisor the attempt is live throughout, so timeouts, disk quotas and stop
@@ -27,6 +27,7 @@ use berth_executors::inspect::Inspector;
 use berth_types::id::AttemptHandle;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
@@ -152,10 +153,11 @@ impl Stager {
         mut launch: Launch,
         executor: SharedExecutor,
         resolver: Option<Arc<dyn ImageResolver>>,
+        tokens: Option<BoxFuture<'static, ()>>,
         stop: CancellationToken,
     ) {
         let attempt = launch.attempt;
-        let prepared = stop.run_until_cancelled(self.prepare(&mut launch, resolver.as_deref())).await;
+        let prepared = stop.run_until_cancelled(self.prepare(&mut launch, resolver.as_deref(), tokens)).await;
         let start = move || {
             // A stop request is either seen under this lock, or reaches the executor after the start.
             let mut executor = lock(&executor);
@@ -183,11 +185,15 @@ impl Stager {
         &self,
         launch: &mut Launch,
         resolver: Option<&dyn ImageResolver>,
+        tokens: Option<BoxFuture<'static, ()>>,
     ) -> Result<(), StartError> {
         if let Some(network) = &self.network {
             network.wait_for_names(launch).await;
         }
         self.fetch_inputs(launch).await.map_err(StartError::Inputs)?;
+        if let Some(tokens) = tokens {
+            tokens.await;
+        }
 
         if let Some(resolver) = resolver {
             let digest = images::pin(&self.blobs, resolver, launch).await?;
@@ -316,11 +322,14 @@ impl Executor for StagedExecutor {
         let needs_names = self.stager.network.as_ref().is_some_and(|network| !network.has_names_for(&launch));
         let is_container = launch.params.program.kind() == Kind::Container;
         let resolver = if is_container { lock(&self.inner).image_resolver() } else { None };
-        if needs_names || needs_upload || launch.params.needs_inputs || resolver.is_some() {
+        let tokens = lock(&self.inner).wait_for_tokens(&launch);
+        if needs_names || needs_upload || launch.params.needs_inputs || resolver.is_some() || tokens.is_some()
+        {
             self.stager.spawn(Arc::clone(&self.stager).prepare_and_start(
                 launch,
                 Arc::clone(&self.inner),
                 resolver,
+                tokens,
                 stop,
             ));
         } else {

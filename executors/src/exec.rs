@@ -23,6 +23,7 @@ use berth_shim::record::{LaunchSpec, LogSizes};
 use berth_shim::supervisor::fork_server::ForkServer;
 use berth_types::id::AttemptHandle;
 use berth_types::time::Millis;
+use futures_util::future::BoxFuture;
 
 use crate::cgroups::{self, Cgroups};
 use crate::container;
@@ -363,6 +364,10 @@ impl Executor for ExecExecutor {
 
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {
         Some(Arc::new(ExecInspector(Arc::clone(&self.host))))
+    }
+
+    fn wait_for_tokens(&self, launch: &Launch) -> Option<BoxFuture<'static, ()>> {
+        identities::wait_for_tokens(&self.host, launch)
     }
 
     fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {

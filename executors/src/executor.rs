@@ -267,6 +267,12 @@ pub trait Executor: Send {
         None
     }
 
+    /// Returns a future to await before starting an attempt, if it may need a token of a node identity that has not
+    /// been fetched. If the token is still missing afterwards, the start fails with the cause.
+    fn wait_for_tokens(&self, _launch: &Launch) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
+
     /// Recovers attempts after an agent restart and adopts the running ones. `known` lists the attempts of
     /// this kind that the journal records as started and not yet acknowledged. Attempts of which the executor
     /// has no record are omitted from the result.

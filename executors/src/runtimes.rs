@@ -109,6 +109,10 @@ impl Executor for Runtimes {
         Some(Arc::new(self.resolver.clone()?))
     }
 
+    fn wait_for_tokens(&self, launch: &Launch) -> Option<BoxFuture<'static, ()>> {
+        self.sandbox.wait_for_tokens(launch)
+    }
+
     fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
         let (on_engine, others): (Vec<_>, Vec<_>) =
             known.into_iter().partition(|launch| docker::has_attempt(&launch.dir));

@@ -110,7 +110,8 @@ impl Secrets {
         found.map(|(_, value)| value).ok_or_else(missing)
     }
 
-    fn fetch(&self, attempt: AttemptHandle) -> Result<SecretValues, SecretError> {
+    /// Fetches an attempt's secrets without storing them. May block while waiting for a server.
+    pub(crate) fn fetch(&self, attempt: AttemptHandle) -> Result<SecretValues, SecretError> {
         let offline = || SecretError::Unreachable("this agent has no server to connect to".to_owned());
         self.0.source.as_ref().ok_or_else(offline)?.fetch(attempt).map(SecretValues)
     }
@@ -229,7 +230,7 @@ fn is_tmpfs(dir: &Path) -> bool {
     statfs(dir).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC)
 }
 
-fn uses_secrets(params: &LaunchParams) -> bool {
+pub(crate) fn uses_secrets(params: &LaunchParams) -> bool {
     !params.secret_env.is_empty()
         || matches!(&params.program, Program::Python { python, .. } if python.index_secret().is_some())
         || params.files.iter().any(|file| matches!(file.source, FileSource::SecretText(_)))

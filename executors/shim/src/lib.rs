@@ -41,6 +41,7 @@ pub mod process;
 pub mod progress;
 pub mod project;
 pub mod record;
+pub mod tokens;
 pub mod sandbox;
 pub mod supervisor;
 #[allow(unsafe_code, reason = "the only module with system calls that have no safe wrapper")]

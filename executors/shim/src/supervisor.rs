@@ -139,7 +139,7 @@ impl<'a> Supervisor<'a> {
         let output = |pipe, stream| Output {
             stream,
             pipe: Some(pipe),
-            log: Writer::new(Path::new("."), stream, spec.log),
+            log: Writer::new(Path::new("."), stream, spec.log).masking_tokens(spec.secrets.as_ref()),
         };
         let mut supervisor = Supervisor {
             spec,
@@ -255,6 +255,10 @@ impl<'a> Supervisor<'a> {
         if !has_survivors && !self.is_preparing {
             self.check_project(&outcome);
         }
+        if let Err(error) = crate::tokens::check_output(Path::new("."), self.spec.secrets.as_ref()) {
+            self.log(&format!("cannot check the outputs for tokens: {error}"));
+        }
+        self.outputs.iter_mut().for_each(|output| output.log.flush());
         let log_lost = self.outputs.iter().map(|output| output.log.lost()).sum();
         let [stdout, stderr] = self.outputs.each_ref().map(|output| Some(output.log.offset()));
         let stopped = self.termination.is_stopping();

@@ -4,12 +4,15 @@
 //! sandbox, gives the task the token as a secret file, and replaces that file before the token expires. The
 //! list of an attempt's tokens is stored with its secrets, so a restarted agent continues to renew them.
 //! A transfer reads the files itself. For other programs, `berth-transfer` passes them on to the cloud's SDKs.
+//!
+//! Each fetch has its own thread, and tasks wait for it before they reach a launcher. A slow token service
+//! therefore delays only the tasks that need it.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 use std::{fs, thread};
 
@@ -17,20 +20,33 @@ use berth_shim::WORK_DIR;
 use berth_shim::launch::secrets::{SecretDir, SecretValues};
 use berth_shim::process::Pidfd;
 use berth_shim::record::{FileSource, FileSpec, LaunchSpec, Part};
+use berth_shim::tokens;
 use berth_transfer_spec::connection::{self, Cloud, Settings, uses_node_identity};
 use berth_types::assignment::TRANSFER_DIR;
 use berth_types::job_spec::CONNECTION_PREFIX;
 use berth_types::job_spec::template::Variable;
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
 
 use super::Host;
 use crate::executor::{Kind, Launch, Program};
 use crate::policy::{Identity, Policy};
+use crate::secrets::{SecretError, uses_secrets};
 
 /// Interval at which the tokens of running attempts are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum time for fetching a token. A launcher thread waits for the first one.
+/// Maximum time for fetching a token.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a task waits for a token while fetching it fails temporarily.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(3 * 60);
+/// Interval at which a waiting task looks for its tokens.
+const WAIT_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of tasks that ask the servers for their connections at once.
+const LOOKUPS_MAX: usize = 8;
+/// The exit code of `berth-transfer` for a failure that is worth retrying; see sysexits.h(3head).
+const EX_UNAVAILABLE: i32 = 69;
 /// Minimum time between two fetches for one identity.
 const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(2);
 /// Time before a failed fetch is repeated.
@@ -53,17 +69,77 @@ struct TokenGrant {
     file: usize,
 }
 
-/// The result of the last fetch for an identity.
-#[derive(Clone)]
-struct Cached {
-    token: Result<String, String>,
-    refresh_at: Instant,
+impl TokenGrant {
+    fn new(launch: &Launch, settings: &Settings, file: usize) -> TokenGrant {
+        let setting = |name: &str| settings.get(name).map(String::as_str);
+        TokenGrant {
+            tenant: launch.params.labels.tenant.clone(),
+            identity: setting("identity").unwrap_or_default().to_owned(),
+            kind: setting("kind").unwrap_or("az").to_owned(),
+            file,
+        }
+    }
+}
+
+/// The reason why there is no token.
+#[derive(Debug, Clone, thiserror::Error)]
+enum Error {
+    #[error("{0}")]
+    Temporary(String),
+    #[error("{0}")]
+    Permanent(String),
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Error {
+        Error::Temporary(error.to_string())
+    }
+}
+
+/// The results of the fetches for one identity.
+#[derive(Default)]
+struct Cache {
+    /// During an outage of the token service, the last token serves until it expires.
+    token: Option<String>,
+    /// Set if the last fetch failed.
+    error: Option<Error>,
+    /// `None` until the first fetch has finished.
+    refresh_at: Option<Instant>,
+    is_fetching: bool,
+}
+
+impl Cache {
+    fn current(&self) -> Result<String, Error> {
+        if let Some(token) = &self.token
+            && !remaining(token).is_zero()
+        {
+            return Ok(token.clone());
+        }
+        Err(self
+            .error
+            .clone()
+            .unwrap_or_else(|| Error::Temporary("the token service has not responded".to_owned())))
+    }
+
+    fn update(&mut self, fetched: Result<String, Error>) {
+        let interval = fetched.as_ref().map_or(FAILURE_INTERVAL, |token| {
+            (remaining(token) / 2).clamp(MIN_FETCH_INTERVAL, MAX_FETCH_INTERVAL)
+        });
+        self.refresh_at = Some(Instant::now() + interval);
+        self.is_fetching = false;
+
+        self.error = fetched.as_ref().err().cloned();
+        if let Ok(token) = fetched {
+            self.token = Some(token);
+        }
+    }
 }
 
 /// The node's identities and their current tokens.
 pub(super) struct Identities {
     program: Option<PathBuf>,
-    by_name: BTreeMap<String, (Identity, Mutex<Option<Cached>>)>,
+    by_name: BTreeMap<String, (Identity, Arc<Mutex<Cache>>)>,
+    lookups: Semaphore,
 }
 
 impl std::fmt::Debug for Identities {
@@ -75,8 +151,12 @@ impl std::fmt::Debug for Identities {
 impl Identities {
     /// `program` is the `berth-transfer` binary.
     pub(super) fn new(policy: &Policy, program: Option<PathBuf>) -> Identities {
-        let entry = |identity: &Identity| (identity.name.clone(), (identity.clone(), Mutex::default()));
-        Identities { program, by_name: policy.identities.iter().map(entry).collect() }
+        let entry = |identity: &Identity| (identity.name.clone(), (identity.clone(), Arc::default()));
+        Identities {
+            program,
+            by_name: policy.identities.iter().map(entry).collect(),
+            lookups: Semaphore::new(LOOKUPS_MAX),
+        }
     }
 
     /// Gives a task the credentials of its cloud connections.
@@ -139,20 +219,19 @@ impl Identities {
     ) -> Result<(), String> {
         let failed = |error: io::Error| format!("cannot store a token of the node's identity: {error}");
         let mut grants = Vec::new();
-        let mut tokens = Vec::new();
+        let mut issued = Vec::new();
         for (connection, settings) in
             cloud_connections(launch, &values).filter(|(_, settings)| uses_node_identity(settings))
         {
-            let setting = |name| settings.get(name).map(String::as_str);
-            let grant = TokenGrant {
-                tenant: launch.params.labels.tenant.clone(),
-                identity: setting("identity").unwrap_or_default().to_owned(),
-                kind: setting("kind").unwrap_or("az").to_owned(),
-                file: spec.files.len(),
-            };
+            let grant = TokenGrant::new(launch, &settings, spec.files.len());
+            let token = self
+                .token(&grant)
+                .map_err(|error| format!("cannot get a token for connection `{connection}`: {error}"))?;
+            tokens::register(dir, &token, grants.len() + 1).map_err(failed)?;
+
             // A tenant's secrets cannot have a colon in their names.
             let secret = format!("token:{connection}");
-            tokens.push((secret.clone(), self.token(&grant)?));
+            issued.push((secret.clone(), token));
             spec.files.push(FileSpec {
                 path: format!("{files_dir}/{connection}.token"),
                 executable: false,
@@ -163,70 +242,88 @@ impl Identities {
         if grants.is_empty() {
             return Ok(());
         }
-        values.0.extend(tokens);
+        values.0.extend(issued);
         dir.set_values(&values).map_err(failed)?;
         let grants = serde_json::to_vec(&grants).map_err(|error| failed(error.into()))?;
         dir.write_private(GRANTS_FILE, &grants).map_err(failed)
     }
 
-    /// Returns the current token for a grant. This is the only place that checks who may use an identity.
-    fn token(&self, grant: &TokenGrant) -> Result<String, String> {
+    /// Returns the current token for a grant, without blocking. This is the only place that checks who may use an identity.
+    fn token(&self, grant: &TokenGrant) -> Result<String, Error> {
         let TokenGrant { tenant, identity: name, kind, .. } = grant;
         let Some((identity, cache)) =
             self.by_name.get(name).filter(|(found, _)| found.tenants.includes(tenant))
         else {
-            return Err(format!(
+            return Err(Error::Permanent(format!(
                 "this node has no identity `{name}` for tenant `{tenant}`; add the tenant to that entry of \
                  `[[policy.identities]]` in the agent's configuration"
-            ));
+            )));
         };
         // Blobs, tables and queues accept the same token.
         let audience = |kind| if matches!(kind, "aztable" | "azqueue") { "az" } else { kind };
         if audience(identity.kind.as_str()) != audience(kind.as_str()) {
-            return Err(format!(
+            return Err(Error::Permanent(format!(
                 "the node's identity `{name}` is for {}://, not for {kind}://",
                 identity.kind
-            ));
+            )));
         }
-        // Only the first token is fetched here, so that a slow token service does not hold up the launchers.
-        lock(cache).get_or_insert_with(|| self.fetch(identity, None)).token.clone()
+
+        self.fetch_if_due(identity, cache);
+        lock(cache).current()
     }
 
     /// Fetches the tokens that are due, for all identities that have been used.
     fn refresh(&self) {
         for (identity, cache) in self.by_name.values() {
-            let due = lock(cache).clone().filter(|cached| cached.refresh_at <= Instant::now());
-            if let Some(previous) = due {
-                let next = self.fetch(identity, previous.token.ok());
-                *lock(cache) = Some(next);
+            let is_used = lock(cache).refresh_at.is_some();
+            if is_used {
+                self.fetch_if_due(identity, cache);
             }
         }
     }
 
-    fn fetch(&self, identity: &Identity, previous: Option<String>) -> Cached {
-        let name = &identity.name;
-        let program =
-            self.program.as_deref().ok_or_else(|| io::Error::other("berth-transfer is not installed"));
-        let fetched = program.and_then(|program| run_fetch(program, identity)).map_err(|error| {
-            tracing::warn!(identity = name, %error, "cannot fetch a token");
-            format!("cannot fetch a token for the node's identity `{name}`: {error}")
-        });
-        let interval = fetched.as_ref().map_or(FAILURE_INTERVAL, |token| {
-            (remaining(token) / 2).clamp(MIN_FETCH_INTERVAL, MAX_FETCH_INTERVAL)
-        });
-        // During an outage of the token service, the previous token serves until it expires.
-        let token =
-            fetched.or_else(|error| previous.filter(|token| !remaining(token).is_zero()).ok_or(error));
-        Cached { token, refresh_at: Instant::now() + interval }
+    /// Starts a fetch in the background. An identity has at most one at a time.
+    fn fetch_if_due(&self, identity: &Identity, shared: &Arc<Mutex<Cache>>) {
+        let mut cache = lock(shared);
+        if cache.is_fetching || cache.refresh_at.is_some_and(|at| at > Instant::now()) {
+            return;
+        }
+        let Some(program) = self.program.clone() else {
+            cache.update(Err(Error::Permanent("berth-transfer is not installed".to_owned())));
+            return;
+        };
+
+        let identity = identity.clone();
+        let shared = Arc::clone(shared);
+        let fetch = move || {
+            let fetched = run_fetch(&program, &identity);
+            if let Err(error) = &fetched {
+                tracing::warn!(identity = identity.name.as_str(), %error, "cannot fetch a token");
+            }
+            lock(&shared).update(fetched);
+        };
+        match thread::Builder::new().name("exec-token".to_owned()).spawn(fetch) {
+            Ok(_) => cache.is_fetching = true,
+            Err(error) => cache.update(Err(error.into())),
+        }
+    }
+
+    /// Returns true if one of the identities that a tenant may use has no valid token.
+    fn lacks_token(&self, tenant: &str) -> bool {
+        self.by_name
+            .values()
+            .any(|(identity, cache)| identity.tenants.includes(tenant) && lock(cache).current().is_err())
     }
 
     /// Replaces the outdated tokens of one attempt.
     fn renew(&self, dir: &SecretDir) {
         let Ok(grants) = fs::read(dir.0.join(GRANTS_FILE)) else { return };
-        for grant in serde_json::from_slice::<Vec<TokenGrant>>(&grants).unwrap_or_default() {
+        let grants: Vec<TokenGrant> = serde_json::from_slice(&grants).unwrap_or_default();
+        for grant in &grants {
             // Without a new token, the transfer fails with its own error when the old one expires.
-            let Ok(token) = self.token(&grant) else { continue };
-            match dir.replace_file(grant.file, token.as_bytes()) {
+            let Ok(token) = self.token(grant) else { continue };
+            let registered = tokens::register(dir, &token, grants.len());
+            match registered.and_then(|()| dir.replace_file(grant.file, token.as_bytes())) {
                 // The attempt has not started yet, or has just finished.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => {
@@ -257,6 +354,51 @@ fn cloud_connections<'a>(
     connections.filter(move |(name, settings)| Cloud::of(settings).is_some() && is_requested(name))
 }
 
+/// See [`Executor::wait_for_tokens`](crate::executor::Executor::wait_for_tokens).
+pub(super) fn wait_for_tokens(host: &Arc<Host>, launch: &Launch) -> Option<BoxFuture<'static, ()>> {
+    let params = &launch.params;
+    let may_have_connections = params.needs_inputs || uses_secrets(params);
+    // Containers cannot use node identities.
+    if !may_have_connections
+        || params.program.kind() == Kind::Container
+        || !host.identities.lacks_token(&params.labels.tenant)
+    {
+        return None;
+    }
+
+    let host = Arc::clone(host);
+    let launch = launch.clone();
+    let wait = async move {
+        for grant in look_up_grants(&host, &launch).await {
+            while matches!(host.identities.token(&grant), Err(Error::Temporary(_))) {
+                sleep(WAIT_INTERVAL).await;
+            }
+        }
+    };
+    Some(Box::pin(async move {
+        let _ = timeout(WAIT_TIMEOUT, wait).await;
+    }))
+}
+
+/// Asks the servers which identities a task's connections use. If they refuse, the launcher will report that.
+async fn look_up_grants(host: &Host, launch: &Launch) -> Vec<TokenGrant> {
+    let _permit = host.identities.lookups.acquire().await;
+    let attempt = launch.attempt;
+    let values = loop {
+        let secrets = host.config.secrets.clone();
+        match tokio::task::spawn_blocking(move || secrets.fetch(attempt)).await {
+            Ok(Ok(values)) => break values,
+            Ok(Err(SecretError::Unreachable(_))) => sleep(CHECK_INTERVAL).await,
+            Ok(Err(_)) | Err(_) => return Vec::new(),
+        }
+    };
+
+    cloud_connections(launch, &values)
+        .filter(|(_, settings)| uses_node_identity(settings))
+        .map(|(_, settings)| TokenGrant::new(launch, &settings, 0))
+        .collect()
+}
+
 /// Renews the tokens of all attempts until the executor is dropped.
 pub(super) fn renew_tokens(host: &Weak<Host>) {
     while let Some(host) = host.upgrade() {
@@ -267,7 +409,7 @@ pub(super) fn renew_tokens(host: &Weak<Host>) {
     }
 }
 
-fn lock(cache: &Mutex<Option<Cached>>) -> MutexGuard<'_, Option<Cached>> {
+fn lock(cache: &Mutex<Cache>) -> MutexGuard<'_, Cache> {
     cache.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -281,7 +423,7 @@ fn remaining(token: &str) -> Duration {
 }
 
 /// Fetches a token, as one line of JSON.
-fn run_fetch(program: &Path, identity: &Identity) -> io::Result<String> {
+fn run_fetch(program: &Path, identity: &Identity) -> Result<String, Error> {
     let mut command = Command::new(program);
     command.arg("--fetch-token").env_remove("BERTH_TASK");
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
@@ -293,20 +435,32 @@ fn run_fetch(program: &Path, identity: &Identity) -> io::Result<String> {
     if !handle.is_ok_and(|handle| handle.exits_within(FETCH_TIMEOUT)) {
         let _ = child.kill();
         let _ = child.wait();
-        return Err(io::Error::other(format!("no response within {} s", FETCH_TIMEOUT.as_secs())));
+        return Err(Error::Temporary(format!("no response within {} s", FETCH_TIMEOUT.as_secs())));
     }
     let output = child.wait_with_output()?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    if output.status.success() {
-        Ok(text(&output.stdout))
-    } else {
-        Err(io::Error::other(text(&output.stderr)))
+    match output.status.code() {
+        Some(0) => Ok(text(&output.stdout)),
+        Some(EX_UNAVAILABLE) | None => Err(Error::Temporary(text(&output.stderr))),
+        Some(_) => Err(Error::Permanent(text(&output.stderr))),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn last_token_serves_until_it_expires() {
+        let mut cache = Cache::default();
+        assert!(matches!(cache.current(), Err(Error::Temporary(_))));
+
+        for (expires_at_ms, is_valid) in [(u64::MAX, true), (1, false)] {
+            cache.update(Ok(serde_json::json!({ "expires_at_ms": expires_at_ms }).to_string()));
+            cache.update(Err(Error::Temporary("down".to_owned())));
+            assert_eq!(cache.current().is_ok(), is_valid);
+        }
+    }
 
     #[test]
     fn grants_an_identity_only_to_its_tenants_and_kind() {
@@ -320,7 +474,7 @@ mod tests {
         let error = |tenant: &str, identity: &str, kind: &str| {
             let grant =
                 TokenGrant { tenant: tenant.into(), identity: identity.into(), kind: kind.into(), file: 0 };
-            identities.token(&grant).unwrap_err()
+            identities.token(&grant).unwrap_err().to_string()
         };
         assert!(error("other", "lake", "az").contains("no identity `lake` for tenant `other`"));
         assert!(error("acme", "pond", "az").contains("no identity `pond`"));

@@ -7,6 +7,7 @@ use berth_shim::clock;
 use berth_shim::fence::FENCED_FILE;
 use berth_shim::record::fsync;
 use berth_shim::record::{self, EXIT_FILE, ExitRecord, Outcome, Record};
+use berth_shim::tokens::REJECTED_OUTPUT;
 use berth_types::model::{OUTPUT_BYTES_MAX, Progress, RemoteJobState};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Timestamp;
@@ -104,6 +105,9 @@ fn output(dir: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if let Some(file) = fsync::open_output(dir) {
         file.take(OUTPUT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    }
+    if bytes.starts_with(REJECTED_OUTPUT) {
+        return Err(io::Error::other("it was discarded, because it contained a connection's token"));
     }
     Ok(bytes)
 }

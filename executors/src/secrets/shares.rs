@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use berth_shim::launch::secrets::{SecretDir, SecretValues};
+use berth_shim::record::Record;
 use berth_types::assignment::{FileSource, Launch, Part, Program};
 use berth_types::job_spec::CONNECTION_PREFIX;
 
@@ -33,7 +34,8 @@ pub(super) struct Charge {
 
 impl Charge {
     /// Computes the size of an attempt's values and files, without substituting the values.
-    pub(super) fn of(launch: &Launch, SecretValues(values): &SecretValues) -> Charge {
+    pub(super) fn of(launch: &Launch, secrets: &SecretValues) -> Charge {
+        let values = &secrets.0;
         let lengths: HashMap<&String, usize> =
             values.iter().map(|(name, value)| (name, value.len())).collect();
         let length = |part: &Part| match part {
@@ -44,8 +46,7 @@ impl Charge {
             FileSource::SecretText(parts) => Some(parts.iter().map(length).sum()),
             FileSource::Text(_) | FileSource::Download { .. } | FileSource::Output { .. } => None,
         });
-        // Escaping can double the length of a value.
-        let stored: u64 = values.iter().map(|(name, value)| 2 * (name.len() + value.len()) as u64).sum();
+        let stored = secrets.encode().len() as u64;
         let has_connections = values.iter().any(|(name, _)| name.starts_with(CONNECTION_PREFIX));
         let tokens = if has_connections { TOKEN_BYTES } else { 0 };
         // A container reads its variables from a file.

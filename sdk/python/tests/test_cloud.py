@@ -163,3 +163,9 @@ def test_result_cannot_contain_a_token(cluster: Cluster, node: dict[str, Any], t
     line = "berth job run flows.py --wait -p length="
     cluster.check(write(tmp_path, {"flows.py": flows}), f"{line}5")
     cluster.check(tmp_path, f"{line}999", "a connection's token", succeeds=False)
+
+
+def test_token_stays_out_of_logs_and_outputs(client: berth.Client, node: dict[str, Any]) -> None:
+    script = 'echo "token=$(cat ../connections/aws.token)" | tee $BERTH_OUTPUT'
+    output = run(client, "leak", exec={"command": ["sh", "-c", script]}, connections="aws", **node)
+    assert not output.startswith("succeeded") and "token=****" in output and "aws-" not in output, output

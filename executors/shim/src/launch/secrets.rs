@@ -11,14 +11,13 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
+use berth_types::secret_forms;
 use serde::{Deserialize, Serialize};
 
 use crate::launch::run_dir::chown_to;
 use crate::record::Part;
 use crate::record::format::Record;
 
-/// Secret values shorter than this many bytes are not masked.
-const MASK_MIN_LEN: usize = 4;
 /// Maximum length of a string with its secrets substituted, in bytes. The servers refuse to send secrets that
 /// would expand to half of this.
 const SUBSTITUTED_MAX_LEN: usize = 2 << 20;
@@ -62,16 +61,16 @@ impl SecretValues {
         Ok(text)
     }
 
-    /// Masks the secrets in `text`. Each line of a value is masked separately, without surrounding
-    /// whitespace, because programs print line by line and shells strip whitespace.
+    /// Masks all forms of the secrets in `text`.
     pub fn mask(&self, text: &str) -> String {
-        let mut lines: Vec<&str> =
-            self.0.iter().flat_map(|(_, value)| value.lines()).map(str::trim).collect();
-        // Skip very short lines, because masking them would also hide a lot of unrelated text.
-        lines.retain(|line| line.len() >= MASK_MIN_LEN);
-        // Mask the longest values first, because one value may contain another.
-        lines.sort_by_key(|line| std::cmp::Reverse(line.len()));
-        lines.iter().fold(text.to_owned(), |text, line| text.replace(line, "****"))
+        let all_forms = self.0.iter().flat_map(|(_, value)| secret_forms::of(value));
+        let mut found: Vec<String> = all_forms.filter(|form| text.contains(form.as_str())).collect();
+
+        // Mask the longest forms first, because one may contain another.
+        found.sort_by_key(|form| std::cmp::Reverse(form.len()));
+        // Surrounding whitespace stays, because it may separate the secret from other words.
+        found.retain(|form| !form.trim().is_empty());
+        found.iter().fold(text.to_owned(), |text, form| text.replace(form.trim(), "****"))
     }
 }
 

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 
 use super::{LOG_DIR, Segment, Stream, encode_entry, segments};
 use crate::clock;
+use crate::launch::secrets::SecretDir;
 use crate::record::LogSizes;
+use crate::tokens::TokenMask;
 
 /// The length that is recorded for a gap in the log when the number of missing bytes is unknown.
 pub const UNKNOWN_GAP: u64 = 1;
@@ -35,6 +37,7 @@ pub struct Writer {
     lost: u64,
     /// When to retry after a failed write. Uses the boot clock, because the wall clock can go backward.
     retry_at_boot: u64,
+    mask: Option<TokenMask>,
 }
 
 /// The time of a write, on both the wall clock and the boot clock.
@@ -42,6 +45,12 @@ pub struct Writer {
 pub(super) struct Now {
     pub(super) wall_ms: u64,
     pub(super) boot_ms: u64,
+}
+
+impl Now {
+    fn read() -> Now {
+        Now { wall_ms: clock::wall_ms(), boot_ms: clock::boot_ms() }
+    }
 }
 
 #[derive(Debug)]
@@ -66,6 +75,7 @@ impl Writer {
             offset: 0,
             lost: 0,
             retry_at_boot: 0,
+            mask: None,
         }
     }
 
@@ -108,9 +118,21 @@ impl Writer {
         self.current = None;
     }
 
+    /// Masks the task's tokens, if it has any. Call [`Writer::flush`] at the end of the stream.
+    pub(crate) fn masking_tokens(self, secrets: Option<&SecretDir>) -> Writer {
+        Writer { mask: TokenMask::of(secrets), ..self }
+    }
+
     pub fn write(&mut self, bytes: &[u8]) {
-        let now = Now { wall_ms: clock::wall_ms(), boot_ms: clock::boot_ms() };
-        self.write_at(bytes, now);
+        let masked = self.mask.as_mut().map(|mask| mask.push(bytes));
+        self.write_at(masked.as_deref().unwrap_or(bytes), Now::read());
+    }
+
+    /// Writes the bytes that were held back because they could have been the start of a token.
+    pub(crate) fn flush(&mut self) {
+        if let Some(rest) = self.mask.as_mut().map(TokenMask::flush) {
+            self.write_at(&rest, Now::read());
+        }
     }
 
     pub(super) fn write_at(&mut self, mut bytes: &[u8], now: Now) {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use berth_types::id::TenantHandle;
 use ring::digest::{Context, Digest, SHA256};
 
-use super::values::{SecretMatcher, VALUES_BYTES_MAX};
+use super::values::{SecretMatcher, VALUES_BYTES_MAX, charged_bytes};
 
 /// The total size of the values in a top-level tenant's matchers above which its streams get no new one.
 pub(super) const TENANT_BYTES_MAX: usize = VALUES_BYTES_MAX;
@@ -37,8 +37,8 @@ impl Matchers {
             let length = value.len();
             hash.update(&length.to_le_bytes());
             hash.update(value.as_bytes());
+            bytes += charged_bytes(&value);
             kept.push(value);
-            bytes += length;
             if bytes > VALUES_BYTES_MAX {
                 // Such a matcher masks everything, and keeps only this value.
                 bytes = length;

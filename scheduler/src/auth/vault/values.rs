@@ -7,11 +7,15 @@ use std::ops::Range;
 use aho_corasick::Anchored;
 use aho_corasick::automaton::Automaton;
 use aho_corasick::nfa::noncontiguous::NFA;
+use berth_types::secret_forms;
 
-/// Minimum length of a masked value. Shorter values would match harmless text everywhere.
-const MASKED_BYTES_MIN: usize = 4;
 /// Maximum total size of the values in an automaton, which takes dozens of times as much memory.
 pub(super) const VALUES_BYTES_MAX: usize = 2 << 20;
+
+/// Returns how much a value counts towards the limits: the size of all its forms, and at least its own.
+pub(super) fn charged_bytes(value: &str) -> usize {
+    secret_forms::of(value).iter().map(String::len).sum::<usize>().max(value.len())
+}
 
 #[derive(Default)]
 pub(super) struct SecretMatcher {
@@ -25,19 +29,11 @@ impl SecretMatcher {
         let mut lines = BTreeSet::new();
         let mut bytes = 0;
         for value in values {
-            bytes += value.len();
+            bytes += charged_bytes(&value);
             if bytes > VALUES_BYTES_MAX {
                 return SecretMatcher { sorted: vec![value.into_bytes()], automaton: None };
             }
-            // Match each line of a value separately, with and without surrounding whitespace, because
-            // programs print multi-line values line by line and shells strip whitespace.
-            lines.extend(
-                value
-                    .lines()
-                    .flat_map(|line| [line, line.trim()])
-                    .filter(|line| line.len() >= MASKED_BYTES_MIN)
-                    .map(|line| line.as_bytes().to_vec()),
-            );
+            lines.extend(secret_forms::of(&value).into_iter().map(String::into_bytes));
         }
         let automaton = (!lines.is_empty()).then(|| NFA::new(&lines).ok()).flatten();
         SecretMatcher { sorted: lines.into_iter().collect(), automaton }

@@ -1,13 +1,15 @@
 """Keeps a task's secrets out of its result, which viewers can read.
 
-The servers search outputs too, but cannot see through compression, Base64 or the escapes of JSON.
+The servers search outputs too, but cannot see through compression or Base64.
 """
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import os
+import re
 from typing import Any
 from urllib.parse import quote, urlsplit
 
@@ -16,17 +18,55 @@ from .._values import CodecError, Encoder, to_line
 _LINE_BYTES_MIN = 4
 """As on the servers, each line of a secret counts on its own, unless it is shorter than this."""
 
+_SECRET_FIELD = r"((access|account|api|private|secret)key|bearer|passphrase|passwd|password|secret|token)$"
+
+
+def forms_of(secret: str) -> set[str]:
+    """Returns the strings that reveal a secret. This is a port of `lib/types/src/secret_forms.rs`."""
+    values = [secret]
+    with contextlib.suppress(ValueError, RecursionError):
+        document, _ = json.JSONDecoder().raw_decode(secret, secret.index("{"))
+        values += _secret_fields(document, "")
+
+    forms = set()
+    for line in re.split(r"\r?\n", "\n".join(values)):
+        if len(line.encode()) >= _LINE_BYTES_MIN:
+            forms.add(line)
+        if len(line.strip().encode()) >= _LINE_BYTES_MIN:
+            forms.update(_escaped_forms(line.strip()))
+    return forms
+
+
+def _secret_fields(value: Any, name: str) -> list[str]:
+    if isinstance(value, dict):
+        return [found for key, field in value.items() for found in _secret_fields(field, key)]
+    if isinstance(value, list):
+        return [found for item in value for found in _secret_fields(item, name)]
+    if isinstance(value, str) and re.search(_SECRET_FIELD, re.sub(r"[^a-z0-9]", "", name.lower())):
+        return [value]
+    return []
+
+
+def _escaped_forms(line: str) -> list[str]:
+    forms = [line, json.dumps(line)[1:-1], json.dumps(line, ensure_ascii=False)[1:-1], quote(line, safe="")]
+    forms += [line.replace("'", "'\\''"), line.replace("'", "'\"'\"'")]
+
+    escaped = line.replace("\\", "\\\\").replace("\t", "\\t")
+    for text in (escaped, escaped.replace("'", "\\'")):
+        as_bytes = "".join(chr(byte) if 32 <= byte < 127 else f"\\x{byte:02x}" for byte in text.encode())
+        forms += [text, as_bytes]
+    return forms
+
 
 class CheckingEncoder(Encoder):
     """`names` has the name of the secret that is in each of the files `secret.0`, `secret.1` and so on."""
 
     def __init__(self, directory: str, names: list[str], allow_pickle: bool) -> None:
         super().__init__(allow_pickle)
-        self._names = dict.fromkeys(_issued_tokens(), "a connection's token")
+        self._names = {form: "a connection's token" for token in _issued_tokens() for form in forms_of(token)}
         for number, name in enumerate(names):
             with open(f"{directory}/secret.{number}", encoding="utf-8") as file:
-                lines = [line.strip() for line in file if len(line.strip().encode()) >= _LINE_BYTES_MIN]
-            self._names.update((form, name) for line in lines for form in (line, quote(line, safe="")))
+                self._names.update(dict.fromkeys(forms_of(file.read()), name))
 
     def checked_line(self, value: Any) -> str:
         line = to_line(self.encode(value))
