@@ -132,6 +132,8 @@ pub struct AttemptResult {
     pub memory_peak: u64,
     /// CPU time in milliseconds, or 0 if unknown.
     pub cpu_ms: u64,
+    /// Bytes that are missing from the log.
+    pub log_lost: u64,
     /// Content of the file named by `BERTH_OUTPUT`. If it exceeds what a report can hold, this is only its start,
     /// and one byte too long.
     pub output: Vec<u8>,
@@ -154,6 +156,7 @@ impl AttemptResult {
             finished,
             memory_peak: 0,
             cpu_ms: 0,
+            log_lost: 0,
             output,
             fault,
             stopped: false,

@@ -250,7 +250,7 @@ impl Supervisor {
             started: end.started.or(attempt.state.started.map(|(at, _)| at)),
             at: end.finished,
             output: end.output,
-            usage: Usage::new(end.memory_peak, end.cpu_ms),
+            usage: Usage::new(end.memory_peak, end.cpu_ms).with_log_lost(end.log_lost),
             failure_source: end.fault,
             stopped: end.stopped,
             progress: end.progress,

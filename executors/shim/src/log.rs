@@ -4,7 +4,8 @@
 //! and a wall-clock time in milliseconds. The first pair gives the segment's base offset.
 //!
 //! Offsets count from the first byte that the task wrote, so they remain valid across rotation. Bytes that
-//! were rotated away or dropped on a full disk appear as a gap.
+//! were rotated away or dropped on a full disk appear as a gap. The first segment is never rotated away, so a long
+//! log keeps its start and its end.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,6 +22,9 @@ mod writer;
 
 /// The log directory, relative to the attempt directory.
 pub const LOG_DIR: &str = "log";
+/// File in the log directory in which the agent stores the upload offsets of stdout and stderr. It is not fsynced,
+/// so some bytes may be uploaded twice after a power failure.
+pub const OFFSETS_FILE: &str = "shipped";
 /// Size of an index entry, which consists of two little-endian `u64`s.
 const INDEX_ENTRY_BYTES: usize = 16;
 
@@ -62,6 +66,13 @@ impl Segment {
     fn end(&self) -> u64 {
         self.base + self.length
     }
+}
+
+/// Returns the offsets up to which stdout and stderr of the attempt in `dir` have been uploaded, if anything has.
+pub fn shipped_offsets(dir: &Path) -> Option<[u64; 2]> {
+    let bytes = fs::read(dir.join(LOG_DIR).join(OFFSETS_FILE)).ok()?;
+    let both: [[u8; 8]; 2] = bytes.as_chunks::<8>().0.try_into().ok()?;
+    Some(both.map(u64::from_le_bytes))
 }
 
 /// Returns the segments of a stream, oldest first, skipping any that are removed concurrently.

@@ -72,6 +72,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         finished: Timestamp(record.finished_ms),
         memory_peak: record.memory_peak,
         cpu_ms: record.cpu_ms,
+        log_lost: record.log_lost,
         output,
         fault,
         stopped: record.stopped,

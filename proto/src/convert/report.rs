@@ -53,7 +53,8 @@ pub fn update_from_proto(update: Option<Update>) -> Result<AttemptUpdate, Error>
                 started: ended.started_ms.map(Timestamp),
                 at: Timestamp(ended.at_ms),
                 output: Vec::from(ended.output),
-                usage: Usage::new(ended.memory_peak_bytes.unwrap_or(0), ended.cpu_ms.unwrap_or(0)),
+                usage: Usage::new(ended.memory_peak_bytes.unwrap_or(0), ended.cpu_ms.unwrap_or(0))
+                    .with_log_lost(ended.log_lost_bytes),
                 failure_source: reason::failure_source_from_proto(
                     ended.failure_source,
                     "ended.failure_source",
@@ -114,6 +115,7 @@ pub fn update_to_proto(update: &AttemptUpdate) -> Update {
                 output: Bytes::copy_from_slice(output),
                 memory_peak_bytes: Some(usage.memory_peak()).filter(|bytes| *bytes > 0),
                 cpu_ms: Some(usage.cpu_ms.into()).filter(|ms| *ms > 0),
+                log_lost_bytes: usage.log_lost(),
                 failure_source: reason::failure_source_to_proto(*failure_source).into(),
                 stopped: *stopped,
                 progress: progress.as_ref().map(progress::to_proto),

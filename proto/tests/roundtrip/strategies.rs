@@ -510,7 +510,8 @@ pub(crate) fn attempt_report() -> impl Strategy<Value = AttemptReport> {
         )
             .prop_map(
                 |(reason, started, at, output, (memory_peak_kib, cpu_ms), (failure_source, stopped))| {
-                    let usage = berth_types::model::Usage { memory_peak_kib, cpu_ms };
+                    let usage =
+                        berth_types::model::Usage { memory_peak_kib, cpu_ms, log_lost_kib: cpu_ms / 2 };
                     let progress = (cpu_ms > 5).then(|| Progress {
                         done: at.0,
                         total: started.map(|at| at.0),

@@ -1,12 +1,12 @@
 //! Tracks the uploaded offsets of one attempt's output.
 
-use std::fs::{self, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
 use berth_proto::agent::LogPart;
 use berth_proto::v1::LogStream;
-use berth_shim::log::{Chunk, LOG_DIR, Reader, Stream};
+use berth_shim::log::{Chunk, LOG_DIR, OFFSETS_FILE, Reader, Stream, shipped_offsets};
 use berth_shim::record::{EXIT_FILE, ExitRecord, Record};
 use berth_types::id::AttemptHandle;
 use berth_types::time::Millis;
@@ -21,9 +21,6 @@ pub(super) const PART_BYTES_MAX: usize = 512 << 10;
 const TIMESTAMPS_MAX: usize = 10_000;
 /// How long to hold back a partial line. Search cannot match a phrase that is split across batches.
 pub(super) const PARTIAL_LINE_TIMEOUT: Millis = Millis(6_000);
-/// File in the log directory that stores the upload offsets of stdout and stderr. It is not fsynced, so some
-/// bytes may be uploaded twice after a power failure.
-const OFFSETS_FILE: &str = "shipped";
 /// Sentinel offset for a fully uploaded stream.
 const DONE: u64 = u64::MAX;
 const STREAMS: [(Stream, LogStream); 2] =
@@ -69,7 +66,7 @@ impl UploadCursor {
         if self.location.finished && self.final_lengths() == Some([Some(0); 2]) {
             self.offsets = Some([DONE; 2]);
         }
-        let offsets = self.offsets.or_else(|| self.saved_offsets()).unwrap_or_default();
+        let offsets = self.offsets.or_else(|| shipped_offsets(&self.location.dir)).unwrap_or_default();
         self.offsets = Some(offsets);
         let mut parts = Vec::new();
         for (index, offset) in offsets.into_iter().enumerate().filter(|(_, offset)| *offset != DONE) {
@@ -153,11 +150,6 @@ impl UploadCursor {
     fn final_lengths(&self) -> Option<[Option<u64>; 2]> {
         let final_lengths = ExitRecord::read(&self.location.dir.join(EXIT_FILE)).ok()??.log_ends;
         Some([final_lengths.stdout, final_lengths.stderr])
-    }
-
-    fn saved_offsets(&self) -> Option<[u64; 2]> {
-        let both: [[u8; 8]; 2] = fs::read(self.path()).ok()?.as_chunks().0.try_into().ok()?;
-        Some(both.map(u64::from_le_bytes))
     }
 
     fn path(&self) -> PathBuf {

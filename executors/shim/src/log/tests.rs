@@ -54,7 +54,7 @@ fn reports_write_times() {
 }
 
 #[test]
-fn rotates_at_line_boundary_and_keeps_newest_segments() {
+fn rotates_at_line_boundary_and_keeps_start_and_end() {
     let dir = attempt();
     let mut log = writer(dir.path(), 100, 3);
     let text: String = (0..100).map(|n| format!("line {n}\n")).collect();
@@ -66,7 +66,9 @@ fn rotates_at_line_boundary_and_keeps_newest_segments() {
     assert!(kept.iter().all(|segment| segment.length <= 100));
     let (bytes, gaps, _) = read_all(dir.path(), 0);
     assert_eq!(gaps + u64::try_from(bytes.len()).unwrap(), u64::try_from(text.len()).unwrap());
-    assert!(text.ends_with(std::str::from_utf8(&bytes).unwrap()));
+    let (start, end) = bytes.split_at(usize::try_from(kept[0].length).unwrap());
+    assert!(text.as_bytes().starts_with(start) && text.as_bytes().ends_with(end));
+    assert_eq!(log.lost(), gaps);
     for segment in &kept {
         let data = fs::read(Segment::path(dir.path(), Stream::Stdout, segment.number)).unwrap();
         assert!(data.starts_with(b"line"));
@@ -155,4 +157,17 @@ fn since_starts_at_line_boundary() {
     assert_eq!(from(90_000), "andat 19\nand");
     assert!(from(0).starts_with("at 0\n"));
     assert_eq!(from(200_000), "");
+}
+
+#[test]
+fn uploaded_bytes_are_not_lost_by_rotation() {
+    for (shipped, lost) in [(0u64, 200), (150, 150), (300, 0)] {
+        let dir = attempt();
+        let offsets = [shipped, 0].map(u64::to_le_bytes);
+        fs::write(dir.path().join(LOG_DIR).join(OFFSETS_FILE), offsets.as_flattened()).unwrap();
+
+        let mut log = writer(dir.path(), 100, 3);
+        log.write(&[b'x'; 500]);
+        assert_eq!(log.lost(), lost);
+    }
 }

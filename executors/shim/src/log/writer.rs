@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use super::{LOG_DIR, Segment, Stream, encode_entry, segments};
+use super::{LOG_DIR, Segment, Stream, encode_entry, segments, shipped_offsets};
 use crate::clock;
 use crate::launch::secrets::SecretDir;
 use crate::record::LogSizes;
@@ -106,7 +106,7 @@ impl Writer {
         self.offset
     }
 
-    /// Returns the number of dropped bytes.
+    /// Returns the number of bytes that could not be written, or were rotated away before they were uploaded.
     pub fn lost(&self) -> u64 {
         self.lost
     }
@@ -212,14 +212,31 @@ impl Writer {
         Ok(())
     }
 
+    /// Makes room for another segment by deleting the oldest ones after the first.
+    fn rotate(&mut self) {
+        let kept = self.sizes.segments.max(2);
+        if self.next < kept {
+            return;
+        }
+
+        let expired = 1..=self.next - kept + 1;
+        let shipped =
+            shipped_offsets(&self.dir).unwrap_or_default()[usize::from(self.stream == Stream::Stderr)];
+        for segment in segments(&self.dir, self.stream).unwrap_or_default() {
+            if expired.contains(&segment.number)
+                && fs::remove_file(Segment::path(&self.dir, self.stream, segment.number)).is_ok()
+            {
+                let _ = fs::remove_file(Segment::index_path(&self.dir, self.stream, segment.number));
+                self.lost += segment.end().saturating_sub(shipped.max(segment.base));
+            }
+        }
+    }
+
     /// Opens the next segment. The index is created first, so that any reader that finds the segment can find
     /// its base offset.
     fn open(&mut self, now: Now) -> io::Result<OpenSegment> {
-        if let Some(old) = self.next.checked_sub(self.sizes.segments.max(1)) {
-            // Ignore errors, because the segment may never have been created.
-            let _ = fs::remove_file(Segment::path(&self.dir, self.stream, old));
-            let _ = fs::remove_file(Segment::index_path(&self.dir, self.stream, old));
-        }
+        self.rotate();
+
         let number = self.next;
         let create =
             |path: PathBuf| OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path);

@@ -64,7 +64,7 @@ pub struct ExitRecord {
     pub memory_peak: u64,
     /// CPU time in milliseconds; 0 if unknown.
     pub cpu_ms: u64,
-    /// Bytes of output that could not be written to the log.
+    /// Bytes of output that could not be written to the log, or were rotated away before they were uploaded.
     pub log_lost: u64,
     /// Some of the task's processes survived SIGKILL and may still exist.
     pub has_survivors: bool,

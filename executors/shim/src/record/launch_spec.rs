@@ -17,7 +17,7 @@ use crate::project::{PROJECT_IN_SANDBOX, Project};
 pub struct LogSizes {
     /// Maximum size of a segment file.
     pub segment_bytes: u64,
-    /// Number of segments kept; older ones are deleted.
+    /// Number of segments kept, at least two: the first and the newest ones.
     pub segments: u64,
 }
 

@@ -228,11 +228,11 @@ pub struct DoneTask {
 canonical!(DoneTask { 1: attempt, 2: node, 3: ended, 4: ran, 5: memory_peak_kib });
 
 impl DoneTask {
-    /// Returns the compact form of a task, or `None` if that would lose an earlier attempt or a failure.
+    /// Returns the compact form of a task, or `None` if that would lose an earlier attempt, a failure or a gap in its log.
     pub fn of(run: &Run, task: &Task, attempt: &Attempt, usage: Usage) -> Option<DoneTask> {
         let TaskState::Ended(reason) = &task.state else { return None };
         let AttemptState::Ended { at, .. } = attempt.state else { return None };
-        if !reason.is_success() || attempt.number != 1 {
+        if !reason.is_success() || attempt.number != 1 || usage.log_lost_kib > 0 {
             return None;
         }
         let millis = |from: Timestamp| u32::try_from(at.since(from).0).ok();
@@ -252,7 +252,7 @@ impl DoneTask {
     }
 
     pub fn usage(&self) -> Usage {
-        Usage { memory_peak_kib: self.memory_peak_kib, cpu_ms: 0 }
+        Usage { memory_peak_kib: self.memory_peak_kib, ..Usage::default() }
     }
 }
 
@@ -264,15 +264,32 @@ pub struct Usage {
     pub memory_peak_kib: u32,
     /// CPU time in milliseconds, saturating at 49 days. Zero if unknown.
     pub cpu_ms: u32,
+    /// The output that is missing from the attempt's log, in KiB, rounded up.
+    pub log_lost_kib: u32,
 }
 
-canonical!(Usage { 1: memory_peak_kib, 2: cpu_ms });
+canonical!(Usage { 1: memory_peak_kib, 2: cpu_ms, 3: log_lost_kib });
 
 impl Usage {
     /// Creates the record from bytes and milliseconds, saturating on overflow.
     pub fn new(memory_peak: u64, cpu_ms: u64) -> Usage {
         let saturate = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
-        Usage { memory_peak_kib: saturate(memory_peak.div_ceil(1024)), cpu_ms: saturate(cpu_ms) }
+        Usage {
+            memory_peak_kib: saturate(memory_peak.div_ceil(1024)),
+            cpu_ms: saturate(cpu_ms),
+            log_lost_kib: 0,
+        }
+    }
+
+    /// Adds the number of bytes that are missing from the log.
+    #[must_use]
+    pub fn with_log_lost(self, bytes: u64) -> Usage {
+        Usage { log_lost_kib: u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX), ..self }
+    }
+
+    /// Returns the number of bytes that are missing from the log.
+    pub fn log_lost(self) -> u64 {
+        u64::from(self.log_lost_kib) * 1024
     }
 
     /// Returns the peak memory in bytes.

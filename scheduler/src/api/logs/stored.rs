@@ -91,7 +91,7 @@ impl StoredLog {
             .map_err(io::Error::from)?
     }
 
-    /// Fills the gaps in a node's log from the store. Nodes retain only the tail of a long log.
+    /// Fills the gaps in a node's log from the store. Nodes retain only the start and the end of a long log.
     pub(super) fn fill_gaps(
         self,
         segments: SegmentSource,

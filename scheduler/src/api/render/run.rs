@@ -220,8 +220,34 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
             at_ms: mark.at.0,
         }),
         note: last_note(state, step).filter(|_| step.is_ended()).unwrap_or_default().to_owned(),
-        warning: restrictions(state, step).or_else(|| left_behind(state, step)).unwrap_or_default(),
+        warning: warning(state, step),
     }
+}
+
+fn warning(state: &State, step: &Step) -> String {
+    let warnings = [restrictions(state, step), left_behind(state, step), log_gap(state, step)];
+    warnings.into_iter().flatten().collect::<Vec<String>>().join("; ")
+}
+
+/// Describes the output that is missing from the logs of a step's latest attempts.
+fn log_gap(state: &State, step: &Step) -> Option<String> {
+    let attempts = (0..step.opened.min(FAILURE_SCAN_MAX))
+        .filter_map(|index| state.tables().tasks().get(step.task(index))?.latest_attempt());
+    let lost: u64 =
+        attempts.filter_map(|attempt| Some(state.tables().usages().get(&attempt)?.log_lost())).sum();
+    if lost == 0 {
+        return None;
+    }
+
+    // A container engine does not say how much it has dropped, which then counts as one byte.
+    let amount = match lost >> 20 {
+        0 => "a part".to_owned(),
+        mebibytes => format!("about {mebibytes} MiB"),
+    };
+    Some(format!(
+        "lost {amount} of its log, because it wrote more than could be stored in time; print less, or write \
+         to a file"
+    ))
 }
 
 /// Explains the restrictions under which one of a step's containers has failed.

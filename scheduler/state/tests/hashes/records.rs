@@ -445,7 +445,7 @@ fn an_attempt() -> Attempt {
 }
 
 pub(crate) fn a_usage() -> Usage {
-    Usage { memory_peak_kib: 1, cpu_ms: 2 }
+    Usage { memory_peak_kib: 1, cpu_ms: 2, log_lost_kib: 3 }
 }
 
 fn outputs() -> Outputs {
