@@ -161,7 +161,9 @@ impl<D: Disk> Journal<D> {
 
         let contents = read_log(&disk)?;
         let dirs = list_attempts(&disk)?;
-        let entries = read_entries(&disk, &contents, &dirs)?;
+        let mut entries = read_entries(&disk, &contents, &dirs)?;
+        // Without a reboot, a missing directory has been removed, even if a full disk kept that out of the log.
+        entries.retain(|entry| entry.boot_id != boot_id || dirs.contains(&entry.assignment.name));
         let mut names: BTreeSet<String> = entries.iter().map(|entry| entry.assignment.name.clone()).collect();
         let unassigned: Vec<String> = dirs.difference(&names).cloned().collect();
         for name in &unassigned {

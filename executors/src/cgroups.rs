@@ -1,6 +1,6 @@
 //! Creates, limits and removes cgroups. See cgroups(7).
 //!
-//! Tasks run in `<root>/attempts/<attempt name>`, or one level deeper (see `tenants`), and their shims in
+//! Tasks run in `<root>/attempts/<slot name>`, or one level deeper (see `tenants`), and their shims in
 //! `<root>/shims`. Reading, freezing and killing cgroups is in [`berth_shim::cgroup`], because shims need it too.
 //!
 //! With cgroup v2, a task has one cgroup. With v1, it has one per controller hierarchy. Hybrid hosts add one
@@ -11,21 +11,16 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
 use berth_shim::cgroup::CgroupSet;
 
 pub use mounts::Mounts;
 use mounts::REQUIRED_CONTROLLERS;
-use pool::CgroupPool;
-use slots::Slots;
 use tenants::TenantGroups;
 
 pub(crate) mod containers;
 mod controllers;
 mod mounts;
-mod pool;
-mod slots;
 mod tenants;
 #[cfg(test)]
 mod tests;
@@ -35,8 +30,6 @@ mod tests;
 const TASKS: &str = "attempts";
 /// The cgroup that contains the shims.
 const SHIMS: &str = "shims";
-/// The frozen cgroup in which Python preloaders wait for their next task.
-const PARKED: &str = "parked";
 
 /// The cgroup layout of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,8 +91,6 @@ pub struct Cgroups {
     /// The agent's root cgroup in each hierarchy.
     roots: CgroupSet,
     tenants: TenantGroups,
-    spares: Mutex<CgroupPool>,
-    slots: Mutex<Slots>,
 }
 
 /// Detects the host's cgroup layout and creates the parent cgroups under `root`, a path relative to the mount
@@ -146,16 +137,14 @@ impl Cgroups {
         }
         let pids = roots.controller_dir("pids").expect("the controller is required in every mode");
         let tenants = TenantGroups::new(pids.join(TASKS), mode == Mode::V2)?;
-        let cgroups = Cgroups { mode, roots, tenants, spares: Mutex::default(), slots: Mutex::default() };
-        cgroups.remove_spares();
-        Ok(cgroups)
+        Ok(Cgroups { mode, roots, tenants })
     }
 
     pub fn mode(&self) -> Mode {
         self.mode
     }
 
-    /// Makes the cgroup that is created next for an attempt count toward its tenant's limit on processes.
+    /// Makes the cgroup that is created next for a slot count toward its tenant's limit on processes.
     ///
     /// # Errors
     /// Returns an error if the tenant's cgroup cannot be created.
@@ -163,15 +152,14 @@ impl Cgroups {
         self.tenants.add(name, tenant, limits.cpu_milli)
     }
 
-    /// Creates an attempt's cgroup and sets its limits.
+    /// Creates a slot's cgroup and sets its limits.
     ///
     /// # Errors
-    /// Returns [`Error::Exists`] if the attempt already has a cgroup. After any other error, the partially
+    /// Returns [`Error::Exists`] if the slot already has a cgroup. After any other error, the partially
     /// created cgroup is removed.
     pub fn create(&self, name: &str, limits: &CgroupLimits) -> Result<CgroupSet, Error> {
         let groups = self.groups(name);
-        // Controllers that are mounted together share a directory, so deduplicate the paths. Create the v2
-        // cgroup first, because v1 cgroups without one would be mistaken for idle cgroups in the reuse pool.
+        // Controllers that are mounted together share a directory, so deduplicate the paths.
         let created = groups
             .unified
             .iter()
@@ -189,9 +177,8 @@ impl Cgroups {
         }
     }
 
-    /// Returns the paths of an attempt's cgroup, which need not exist.
+    /// Returns the paths of a slot's cgroup, which need not exist.
     pub fn groups(&self, name: &str) -> CgroupSet {
-        let name = &self.slots().resolve(name);
         let mut groups = join_all(&self.roots, &Path::new(TASKS).join(name));
         if let Some(tenant) = self.tenants.find(name) {
             let paths = groups.unified.iter_mut().chain(groups.v1.values_mut());
@@ -202,35 +189,25 @@ impl Cgroups {
         groups
     }
 
-    /// Removes an attempt's cgroup if it exists. Returns `false` if it is still busy. A dead process can
+    /// Removes a slot's cgroup if it exists. Returns `false` if it is still busy. A dead process can
     /// linger in it briefly, so the caller should retry.
     ///
     /// # Errors
     /// Returns any error other than `ENOENT` or `EBUSY`.
     pub fn remove(&self, name: &str) -> Result<bool, Error> {
-        self.untrack(name);
         let is_removed = remove(&self.groups(name))?;
         if is_removed {
-            let group = self.slots().resolve(name);
-            self.tenants.remove(&group);
-            self.slots().forget(name);
+            self.tenants.remove(name);
         }
         Ok(is_removed)
     }
 
-    /// Lists the attempts that have a cgroup of their own, and the slots that this process does not track.
+    /// Lists the slots that have a cgroup.
     ///
     /// # Errors
     /// Returns an error if the cgroup directories cannot be read.
     pub fn names(&self) -> Result<Vec<String>, Error> {
-        // If there is a v2 hierarchy, list only that one. It contains every task process, whereas the v1
-        // hierarchies also contain idle cgroups that are kept for reuse.
-        let hierarchies = self.roots.paths().take(if self.roots.unified.is_some() { 1 } else { usize::MAX });
-        let mut names = names_in(hierarchies)?;
-        for slot in self.slots().names() {
-            names.remove(slot);
-        }
-        Ok(Vec::from_iter(names))
+        names_in(self.roots.paths()).map(Vec::from_iter)
     }
 
     /// Returns the cgroups that shims join so that their memory and CPU usage is not charged to the agent.
@@ -242,14 +219,6 @@ impl Cgroups {
             ["cpu", "memory"].into_iter().filter_map(|controller| self.roots.controller_dir(controller)),
         );
         roots.into_iter().map(|root| root.join(SHIMS)).collect()
-    }
-
-    /// Creates the cgroups for idle preloaders if necessary. The first is the frozen v2 cgroup.
-    pub(crate) fn parking(&self) -> Result<Vec<PathBuf>, Error> {
-        let groups = join_all(&self.roots, Path::new(PARKED));
-        let created = groups.paths().try_for_each(fs::create_dir_all).and_then(|()| groups.freeze(true));
-        created.map_err(|source| Error::Create { path: PARKED.into(), source })?;
-        Ok(groups.paths().map(Path::to_owned).collect())
     }
 
     /// Returns a v2 cgroup without limits in which to start feature probe processes, or `None` if there is no
@@ -267,10 +236,7 @@ impl Cgroups {
 
     /// Removes the agent's root cgroups if they are empty.
     pub fn remove_root(&self) {
-        let own = self
-            .roots
-            .paths()
-            .flat_map(|root| [root.join(TASKS), root.join(SHIMS), root.join(PARKED), root.into()]);
+        let own = self.roots.paths().flat_map(|root| [root.join(TASKS), root.join(SHIMS), root.into()]);
         for group in self.tenants.groups().chain(own) {
             // A busy cgroup is left in place, along with its ancestors.
             let _ = fs::remove_dir(group);

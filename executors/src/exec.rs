@@ -1,7 +1,7 @@
 //! The exec executor: runs attempts as local processes or containers, each supervised by a shim.
 //!
 //! ```text
-//! start --> launcher threads: cgroup, order.rec, spawn ---------\
+//! start --> launcher threads: slot, order.rec, spawn -----------\
 //! stop, remove, recover ---------------------------------------> watcher thread --> Started, Ended
 //!                                  shims' pipes and pidfds -----/
 //! ```
@@ -10,15 +10,17 @@
 //! `exit.rec` and the cgroup. In-memory state is only an index. This crate runs no code between fork and
 //! exec, so spawning a shim is fast regardless of the agent's size.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use berth_shim::cgroup::CgroupSet;
 use berth_shim::process::{Process, boot_id};
+use berth_shim::project::SPARE_COPIES_DIR;
 use berth_shim::record::{LaunchSpec, LogSizes};
 use berth_shim::supervisor::fork_server::ForkServer;
 use berth_types::id::AttemptHandle;
@@ -37,19 +39,21 @@ use crate::policy::Policy;
 use crate::secrets::Secrets;
 
 use identities::Identities;
-use idle_shims::IdleShims;
 use inspect::ExecInspector;
 use isolation::Isolation;
+use launch_queue::LaunchQueue;
 use launcher::Launcher;
 pub use python::PythonConfig;
 use python::PythonTasks;
-use request::{LaunchQueue, QueuedLaunch, Request, WatcherHandle};
+use request::{QueuedLaunch, Request, WatcherHandle};
+use slots::Slots;
 use straggler::StuckCount;
 use watcher::Watcher;
 
 mod endpoint;
 mod identities;
-mod idle_shims;
+mod launch_queue;
+mod slots;
 mod inspect;
 mod isolation;
 mod launcher;
@@ -68,6 +72,10 @@ const ORPHAN_QUEUE_CAPACITY: usize = 64;
 const SELF_TEST: &str = "trial";
 /// Maximum time to wait for an orphaned cgroup to become empty after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time to wait for the idle slots to end when the agent stops.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The starts in progress per launcher and tenant. A short task counts until its result is on disk.
+const STARTS_PER_LAUNCHER: usize = 4;
 
 /// The requested level of isolation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,7 +128,8 @@ struct Host {
     stuck: StuckCount,
     /// The fork server, which spawns shims faster than this process can. `None` if it is unavailable.
     fork_server: Option<ForkServer>,
-    idle_shims: IdleShims,
+    slots: Slots,
+    launches: LaunchQueue,
     identities: Identities,
     python: PythonTasks,
     /// The containers that have been launched and not yet removed.
@@ -151,14 +160,29 @@ impl Host {
         self.containers().get(&attempt).map(|container| container.ports.clone()).unwrap_or_default()
     }
 
-    /// Releases the network of an attempt that has no processes left.
-    fn release_network(&self, name: &str) {
-        if let Some(registry) = &self.config.registry {
-            registry.detach(name);
+    /// Returns the cgroups of the slot that an attempt holds.
+    fn groups_of(&self, attempt_name: &str) -> Option<CgroupSet> {
+        Some(self.cgroups()?.groups(&self.slots.held_by(attempt_name)?.name))
+    }
+
+    fn end_slot(&self, attempt_name: &str) {
+        if let Some(slot) = self.slots.end(attempt_name) {
+            self.remove_slot(&slot);
         }
-        if let Some(networks) = &self.isolation.networks {
-            networks.release(name);
+    }
+
+    fn remove_ended_slots(&self) {
+        self.slots.ending().iter().for_each(|slot| self.remove_slot(slot));
+    }
+
+    /// Removes the cgroups of an ending slot and releases its network, unless it still has processes.
+    fn remove_slot(&self, name: &str) {
+        match self.cgroups().map_or(Ok(true), |cgroups| cgroups.remove(name)) {
+            Ok(true) => self.isolation.networks.iter().for_each(|networks| networks.release(name)),
+            Ok(false) => return,
+            Err(error) => tracing::error!(name, %error, "cannot remove cgroup"),
         }
+        self.slots.forget(name);
     }
 
     /// Returns the agent's cgroup manager, or `None` if cgroups are unavailable.
@@ -172,7 +196,6 @@ impl Host {
 pub struct ExecExecutor {
     host: Arc<Host>,
     health: Health,
-    launches: Arc<LaunchQueue>,
     watcher: WatcherHandle,
     orphans: SyncSender<String>,
     /// Names of all attempts that have not been removed yet.
@@ -202,7 +225,6 @@ impl ExecExecutor {
                 |error| tracing::warn!(%error, "cannot start the fork server; tasks will start more slowly"),
             )
             .ok();
-        let launches = Arc::<LaunchQueue>::default();
         let host = Arc::new(Host {
             python: PythonTasks::new(config.python.clone()),
             identities: Identities::new(&config.policy, config.transfer_program.clone()),
@@ -211,15 +233,15 @@ impl ExecExecutor {
             boot_id: boot_id.unwrap_or_default(),
             stuck: StuckCount::default(),
             fork_server,
-            idle_shims: IdleShims::default(),
+            slots: Slots::default(),
+            launches: LaunchQueue::new(launchers * STARTS_PER_LAUNCHER),
             containers: Mutex::default(),
         });
         let (watcher, handle) = Watcher::new(Arc::clone(&host), sink);
         spawn("exec-watch", move || watcher.run());
         for number in 0..launchers {
             let launcher = Launcher::new(Arc::clone(&host), handle.clone());
-            let queue = Arc::clone(&launches);
-            spawn(&format!("exec-launch-{number}"), move || launcher.run(&queue));
+            spawn(&format!("exec-launch-{number}"), move || launcher.run());
         }
         if !host.config.policy.identities.is_empty() {
             let host = Arc::downgrade(&host);
@@ -228,15 +250,7 @@ impl ExecExecutor {
         let (orphans, queue) = sync_channel(ORPHAN_QUEUE_CAPACITY);
         let orphan_host = Arc::clone(&host);
         spawn("exec-orphans", move || orphan_host.kill_orphans(&queue));
-        ExecExecutor {
-            host,
-            health,
-            launches,
-            watcher: handle,
-            orphans,
-            known: HashMap::new(),
-            ownership: None,
-        }
+        ExecExecutor { host, health, watcher: handle, orphans, known: HashMap::new(), ownership: None }
     }
 
     /// Prepares for running images. Returns why that is impossible, as a clause that follows "because".
@@ -266,7 +280,7 @@ impl ExecExecutor {
             return;
         }
         self.known.insert(launch.attempt, launch.name.clone());
-        self.launches.push(QueuedLaunch { image, ..self.watcher.expect(launch) });
+        self.host.launches.push(QueuedLaunch { image, ..self.watcher.expect(launch) });
     }
 
     /// Returns `true` if this executor has exclusive ownership of the root cgroup, so that any unknown cgroup
@@ -279,10 +293,12 @@ impl ExecExecutor {
         self.ownership.is_some()
     }
 
+    /// Removes what the idle slots of a previous agent process have left. Their shims have exited with it.
     fn remove_unused_slots(&mut self) {
-        if self.owns_cgroups() {
-            self.host.cgroups().inspect(|cgroups| cgroups.remove_unused_slots());
+        for name in self.orphans() {
+            self.host.remove_slot(&name);
         }
+        let _ = std::fs::remove_dir_all(self.host.config.root_dir.with_file_name(SPARE_COPIES_DIR));
     }
 }
 
@@ -319,8 +335,9 @@ impl Executor for ExecExecutor {
 
     fn health(&self) -> Health {
         let mut health = self.health.clone();
-        if let (Health::Ready { detail, .. }, Some(stuck)) = (&mut health, self.host.stuck.describe()) {
-            *detail = format!("{detail}; {stuck}");
+        let problem = self.host.stuck.describe().or_else(|| self.host.launches.describe_slow_starts());
+        if let (Health::Ready { detail, .. }, Some(problem)) = (&mut health, problem) {
+            *detail = format!("{detail}; {problem}");
         }
         health
     }
@@ -351,7 +368,7 @@ impl Executor for ExecExecutor {
         }
         if let Some(networks) = &self.host.isolation.networks {
             networks
-                .acquire(SELF_TEST, "", 0, None)
+                .acquire(SELF_TEST, "", None)
                 .map_err(|cause| format!("cannot create a task network: {cause}"))?;
             networks.release(SELF_TEST);
         }
@@ -390,21 +407,24 @@ impl Executor for ExecExecutor {
     }
 
     fn stop(&mut self, attempt: AttemptHandle, grace: Millis) {
+        self.host.launches.stop(attempt);
         self.watcher.send(Request::Stop { attempt, grace });
     }
 
     fn remove(&mut self, attempt: AttemptHandle) {
         self.host.containers().remove(&attempt);
-        if let Some(name) = self.known.remove(&attempt) {
-            self.watcher.send(Request::Remove { name });
-        }
+        self.known.remove(&attempt);
     }
 
-    /// Lists the cgroups of unknown attempts. Orphans cannot be detected without cgroups.
+    /// Lists the cgroups of unknown slots. Orphans cannot be detected without cgroups.
     fn orphans(&mut self) -> Vec<String> {
         if !self.owns_cgroups() {
             return Vec::new();
         }
+
+        // A slot that is created from now on has the name of a known attempt.
+        let mut known = self.host.slots.names();
+        known.extend(self.known.values().cloned());
         let mut names = match self.host.cgroups().map_or(Ok(Vec::new()), Cgroups::names) {
             Ok(names) => names,
             Err(error) => {
@@ -412,7 +432,6 @@ impl Executor for ExecExecutor {
                 Vec::new()
             }
         };
-        let known: HashSet<&String> = self.known.values().collect();
         names.retain(|name| !known.contains(name));
         names
     }
@@ -428,12 +447,18 @@ impl Drop for ExecExecutor {
     /// Stops the launcher threads. Also removes the empty root cgroups, but only if there are no attempts,
     /// because otherwise a launcher may be about to use them.
     fn drop(&mut self) {
-        self.launches.close();
-        self.host.idle_shims.shut_down();
-        self.host.cgroups().inspect(|cgroups| cgroups.remove_spares());
-        if self.host.cgroups().is_some_and(Cgroups::has_spares) {
-            self.remove_unused_slots();
+        self.host.launches.close();
+
+        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+        for shim in self.host.slots.end_all_idle() {
+            shim.exits_within(deadline.saturating_duration_since(Instant::now()));
         }
+        for slot in self.host.slots.ending() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let _ = self.host.cgroups().map(|cgroups| cgroups.groups(&slot).kill(remaining));
+        }
+        self.host.remove_ended_slots();
+
         if self.known.is_empty()
             && self.owns_cgroups()
             && let Some(cgroups) = self.host.cgroups()

@@ -52,26 +52,7 @@ pub struct Launch {
 /// UID for tasks whose run has no user.
 const NOBODY: u32 = 65_534;
 
-/// Identifies a task array. Its tasks share a user, security settings and limits, so each can reuse the
-/// resources set up for the previous one.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Array {
-    run: berth_types::id::RunId,
-    user: u32,
-    task: String,
-}
-
 impl Launch {
-    /// Returns the array that the task belongs to, or `None` if its step has only one task or the agent is
-    /// unprivileged.
-    pub(crate) fn array(&self) -> Option<Array> {
-        let labels = &self.params.labels;
-        let env = &self.params.env;
-        let has_others = self.params.runtime.share_sandbox
-            || env.iter().any(|(name, value)| name == "BERTH_TASK_COUNT" && value != "1");
-        Some(Array { run: labels.run, user: self.user().filter(|_| has_others)?, task: labels.task.clone() })
-    }
-
     /// Returns the task's UID, which is also its GID. `None` under an unprivileged agent, whose tasks run as
     /// the agent's user.
     pub(crate) fn user(&self) -> Option<u32> {

@@ -3,9 +3,9 @@
 //! ```text
 //!   task: lo, eth0 198.18.0.7 ── berth-t…0007: 169.254.1.1, the host ── NAT ──> other hosts
 //! ```
-//! Namespaces are pooled and reused, because creating one takes longer than starting a task. They outlive the
-//! agent. Interfaces and routes are set up through netlink, and firewall rules with `iptables`, so that they are
-//! where administrators expect them.
+//! Namespaces are created in batches. One is reused only within a tenant, and only if it has no sockets and has never
+//! carried a packet (`docs/adr/0022`). Interfaces and routes are set up through netlink, and firewall rules with
+//! `iptables`, so that they are where administrators expect them.
 //!
 //! A task cannot reach the host's loopback, other tasks, the cloud's host endpoints (which expose the
 //! node's credentials), or Berth's servers and agents. The container bridge is named so that the same rules
@@ -17,12 +17,13 @@ use std::io::{self, Write};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, mpsc};
 use std::thread;
 use std::time::Duration;
 
 use berth_shim::DEFAULT_PATH;
 use berth_shim::process::Pidfd;
+use berth_shim::sandbox::has_carried_packets;
 use berth_types::assignment::VirtualIp;
 use berth_types::encoding::hash;
 use ipnet::{IpNet, Ipv4Net};
@@ -33,6 +34,7 @@ use namespaces::{delete, inside, names};
 use netlink::Link;
 pub(crate) use routing::isolate_bridge_ports;
 
+mod conntrack;
 mod dns;
 mod firewall;
 mod namespaces;
@@ -43,6 +45,8 @@ pub mod services;
 
 /// Path of the lock file that serializes network setup among the agents on a host.
 const LOCK: &str = "/run/berth-networks.lock";
+/// Path of the file with the last number that [`rotate_numbers`] returned.
+const LAST_NUMBER: &str = "/run/berth-networks.last";
 /// Name prefix of the host-side veth interfaces. The agent's tag and the namespace's number follow.
 const VETH_PREFIX: &str = "berth-t";
 /// The bridge interface of the container network.
@@ -56,6 +60,11 @@ const RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 16);
 const ANYWHERE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 0);
 /// Minimum and maximum number of namespaces created per batch.
 const BATCH_SIZE: (usize, usize) = (4, 32);
+/// Maximum number of namespaces kept for reuse. Beyond it, the oldest is deleted.
+const RELEASED_MAX: usize = 64;
+/// The statistics of the calling thread's namespace.
+const NET_DIR: &str = "/proc/thread-self/net";
+const NO_ADDRESSES: &str = "no free IP addresses for task networks";
 
 /// An agent's pool of network namespaces.
 #[derive(Debug)]
@@ -71,20 +80,28 @@ pub(crate) struct Networks {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Unused namespaces. They are reused in FIFO order, because the kernel keeps counting some sockets for a
-    /// short time after they are closed.
-    free: VecDeque<Network>,
-    /// Namespaces in use, by attempt name.
+    /// The namespaces of the last batch that no tenant has had.
+    fresh: VecDeque<Network>,
+    /// Namespaces that their tenants may reuse. They do so in FIFO order, because the kernel keeps counting some sockets
+    /// for a short time after they are closed.
+    released: VecDeque<Network>,
+    /// Namespaces in use, by slot name.
     used: HashMap<String, Network>,
-    /// Namespaces left by a previous agent process. Tasks may still be using them.
-    inherited: Vec<String>,
+    /// The names left by a previous agent process. Their links are stale and must not be followed.
+    inherited: BTreeSet<String>,
+    /// The inherited names that reserve the addresses of running tasks, by slot name.
+    recovered: HashMap<String, String>,
+    /// The number of namespaces created so far. Batches grow with it.
+    created_count: usize,
 }
 
+/// A namespace of the pool. Dropping it leaves its name for the next agent process, as a crash does.
 #[derive(Debug)]
 struct Network {
     name: String,
-    /// UID of the last task that used this namespace, or `None` if it has never been used.
-    user: Option<u32>,
+    descriptor: File,
+    /// The only tenant that may use this namespace, or `None` if it has never been used.
+    tenant: Option<String>,
     /// False if the namespace may have a virtual IP address, which the next task must not inherit.
     is_reusable: bool,
     /// The cloud's host endpoints that the namespace's routing rules allow.
@@ -92,22 +109,41 @@ struct Network {
 }
 
 impl Network {
-    fn new(name: String) -> Network {
-        Network { name, user: None, is_reusable: true, endpoints: BTreeSet::new() }
+    fn create(prefix: &str, number: u32) -> Result<Network, String> {
+        let name = format!("{prefix}{number}");
+        let descriptor = namespaces::create_linked(&name)?;
+        let network =
+            Network { name, descriptor, tenant: None, is_reusable: true, endpoints: BTreeSet::new() };
+        if let Err(error) = set_up(prefix, number, &network.path()) {
+            network.delete();
+            return Err(error);
+        }
+        Ok(network)
     }
 
     fn path(&self) -> PathBuf {
         namespaces::path(&self.name)
     }
 
-    /// Returns `true` if a task that runs as `user` can safely use this namespace. If another user had it
-    /// last, it must have no open sockets. The previous task could have passed a socket to another task of
-    /// the same tenant, which could use it to reach the new task's loopback interface.
-    fn is_usable_by(&self, user: u32) -> bool {
-        match self.user {
-            Some(last) if last != user => has_no_sockets(&self.path()),
-            _ => self.path().exists(),
-        }
+    fn belongs_to(&self, tenant: &str) -> bool {
+        self.tenant.as_deref() == Some(tenant)
+    }
+
+    /// Packets leave state behind, such as ports in `TIME_WAIT` and the host's connection tracking entries.
+    fn has_carried_packets(&self) -> bool {
+        inside(&self.path(), || Ok(has_carried_packets(Path::new(NET_DIR)))).unwrap_or(true)
+    }
+
+    /// A task could have passed a socket to another, which could use it to reach the next task's loopback interface.
+    fn has_sockets(&self) -> bool {
+        let counted = inside(&self.path(), || fs::read_to_string(Path::new(NET_DIR).join("sockstat")));
+        !counted.is_ok_and(|text| text.lines().next() == Some("sockets: used 0"))
+    }
+
+    /// Does not block, because the kernel frees namespaces in the background.
+    fn delete(self) {
+        delete(&[self.name]);
+        drop(self.descriptor);
     }
 }
 
@@ -119,7 +155,7 @@ impl Networks {
     pub(crate) fn new(owner: &str, firewall: Arc<Firewall>) -> Result<Networks, String> {
         firewall.install()?;
         let prefix = prefix(owner);
-        let inherited = pooled_names(&prefix);
+        let inherited = BTreeSet::from_iter(pooled_names(&prefix));
         let state = State { inherited, ..State::default() };
         let name_servers = Mutex::new(dns::NameServers::new(&prefix));
         Ok(Networks {
@@ -136,103 +172,119 @@ impl Networks {
         self.name_servers.lock().unwrap_or_else(PoisonError::into_inner).resolv_conf(&self.firewall)
     }
 
-    /// Allocates a namespace to a tenant's attempt that runs as `user`, and returns its path.
+    /// Allocates a namespace to a tenant's slot, unless it has one. Returns its path, which is valid until the slot
+    /// releases it or this process exits.
     ///
     /// # Errors
     /// Returns an error if the firewall cannot be repaired, or if no namespace is free and creating one failed.
+    /// A slot cannot change its tenant, or acquire a namespace after it was recovered.
     pub(crate) fn acquire(
         &self,
-        attempt: &str,
+        slot: &str,
         tenant: &str,
-        user: u32,
         virtual_ip: Option<VirtualIp>,
     ) -> Result<PathBuf, String> {
         self.firewall.check_before_start()?;
-        let mut preferred = self.state().used.remove(attempt);
-        if let Some(unusable) = preferred.take_if(|network| !network.is_usable_by(user)) {
-            delete_later(vec![unusable.name]);
+        if self.state().recovered.contains_key(slot) {
+            return Err(format!("cannot reuse the network of {slot}: the agent has restarted"));
         }
-        let mut network = match preferred.or_else(|| self.take_free(user)) {
+        if let Some(network) = self.state().used.get(slot) {
+            if !network.belongs_to(tenant) {
+                return Err(format!("cannot reuse the network of {slot}: it belongs to another tenant"));
+            }
+            return Ok(network.path());
+        }
+
+        let mut network = match self.take_released(tenant) {
             Some(network) => network,
-            None => self.create_batch(user)?,
+            None => self.take_fresh()?,
         };
         let endpoints = self.firewall.endpoints_of(tenant);
         if let Err(error) = routing::change_endpoints(&network.name, &network.endpoints, &endpoints) {
-            delete_later(vec![network.name]);
+            network.delete();
             return Err(error);
         }
         network.endpoints = endpoints;
-        let path = network.path();
-        network.user = Some(user);
+        network.tenant = Some(tenant.to_owned());
         network.is_reusable = virtual_ip.is_none();
-        self.state().used.insert(attempt.to_owned(), network);
+
+        let path = network.path();
+        self.state().used.insert(slot.to_owned(), network);
         if let Some(virtual_ip) = virtual_ip {
-            services::assign_virtual_ip(&path, "eth0", virtual_ip).inspect_err(|_| self.release(attempt))?;
+            services::assign_virtual_ip(&path, "eth0", virtual_ip).inspect_err(|_| self.release(slot))?;
         }
         Ok(path)
     }
 
-    /// Sets a free namespace aside for the next [`Networks::acquire`] of an attempt. Does nothing if it is in use.
-    pub(crate) fn prefer(&self, attempt: &str, path: &Path) {
-        let mut state = self.state();
-        let position = state.free.iter().rposition(|network| network.path() == path);
-        if let Some(network) = position.and_then(|position| state.free.remove(position)) {
-            state.used.insert(attempt.to_owned(), network);
-        }
-    }
-
-    fn take_free(&self, user: u32) -> Option<Network> {
+    fn take_released(&self, tenant: &str) -> Option<Network> {
         loop {
-            let network = self.state().free.pop_front()?;
-            if network.is_usable_by(user) {
+            let mut state = self.state();
+            let position = state.released.iter().position(|network| network.belongs_to(tenant))?;
+            let network = state.released.remove(position)?;
+            drop(state);
+
+            // In the other order, a socket could send a packet and close between the checks.
+            if !network.has_sockets() && !network.has_carried_packets() {
                 return Some(network);
             }
-            delete(&[network.name]);
+            network.delete();
         }
     }
 
-    fn create_batch(&self, user: u32) -> Result<Network, String> {
-        let _guard = self.creation_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        // Another launcher may have created a batch while this one waited for the lock.
-        if let Some(network) = self.take_free(user) {
+    /// Takes a namespace that was never used, and creates a batch if there is none.
+    fn take_fresh(&self) -> Result<Network, String> {
+        let _creation_guard = self.creation_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        // Something else may have removed a name.
+        self.state().fresh.retain(|network| network.path().is_symlink());
+        if let Some(network) = self.state().fresh.pop_front() {
             return Ok(network);
         }
-        let count = self.state().used.len().clamp(BATCH_SIZE.0, BATCH_SIZE.1);
-        let names = create_batch(&self.prefix, count)?;
-        let mut created = names.into_iter().map(Network::new);
-        let first = created.next().ok_or("no free IP addresses for task networks")?;
-        self.state().free.extend(created);
-        Ok(first)
+
+        let count = self.state().created_count.clamp(BATCH_SIZE.0, BATCH_SIZE.1);
+        let _host_guard = lock()?;
+        for number in allocate_numbers(count) {
+            let network = Network::create(&self.prefix, number)?;
+            let mut state = self.state();
+            state.fresh.push_back(network);
+            state.created_count += 1;
+        }
+        self.state().fresh.pop_front().ok_or_else(|| NO_ADDRESSES.to_owned())
     }
 
-    /// Returns an attempt's namespace to the pool. The attempt must have no processes left.
-    pub(crate) fn release(&self, attempt: &str) {
+    /// Deletes a slot's namespace, or keeps it for the same tenant. The slot must have no processes left.
+    pub(crate) fn release(&self, slot: &str) {
+        let recovered = self.state().recovered.remove(slot);
+        delete(recovered.as_slice());
+
+        let Some(network) = self.state().used.remove(slot) else { return };
+        if !network.is_reusable || network.has_carried_packets() {
+            network.delete();
+            return;
+        }
+
         let mut state = self.state();
-        match state.used.remove(attempt) {
-            Some(network) if network.is_reusable => state.free.push_back(network),
-            Some(network) => delete_later(vec![network.name]),
-            None => {}
+        state.released.push_back(network);
+        if state.released.len() > RELEASED_MAX
+            && let Some(oldest) = state.released.pop_front()
+        {
+            oldest.delete();
         }
     }
 
-    /// Restores the namespace allocations of the attempts that a previous agent process started. All other
-    /// namespaces are deleted, because that process may have been interrupted while creating them.
+    /// Reserves the addresses of the slots that a previous agent process started, and deletes its other names. The
+    /// slots' own processes keep their namespaces alive.
     pub(crate) fn recover(&self, used: HashMap<String, PathBuf>) {
         let mut state = self.state();
-        for (attempt, path) in used {
-            // Namespaces do not survive a reboot, although attempt records do.
-            let name = path.file_name().and_then(|name| name.to_str()).filter(|_| path.exists());
-            if let Some(name) = name {
-                state.used.insert(attempt, Network { is_reusable: false, ..Network::new(name.to_owned()) });
+        let mut unused = std::mem::take(&mut state.inherited);
+        for (slot, path) in used {
+            // Names do not survive a reboot, although records do.
+            if let Some(name) = path.file_name().and_then(|name| unused.take(name.to_str()?)) {
+                state.recovered.insert(slot, name);
             }
         }
-        let taken: BTreeSet<&String> = state.used.values().map(|network| &network.name).collect();
-        let unused: Vec<String> =
-            state.inherited.iter().filter(|name| !taken.contains(name)).cloned().collect();
-        state.inherited.clear();
-        let has_tasks = !state.used.is_empty();
+        let has_tasks = !state.recovered.is_empty();
         drop(state);
-        delete_later(unused);
+        delete(&Vec::from_iter(unused));
 
         // This restarts the DNS relay, if the running tasks depend on it.
         if has_tasks {
@@ -297,18 +349,6 @@ fn interface_prefix(prefix: &str) -> String {
     format!("{VETH_PREFIX}{:04x}", hash::checksum(prefix).below(1 << 16))
 }
 
-fn delete_later(names: Vec<String>) {
-    if let Err(error) = thread::Builder::new().spawn(move || delete(&names)) {
-        tracing::warn!(%error, "cannot delete task networks");
-    }
-}
-
-/// Returns `true` if no process holds a socket in this namespace.
-fn has_no_sockets(network: &Path) -> bool {
-    let counted = inside(network, || fs::read_to_string("/proc/thread-self/net/sockstat"));
-    counted.is_ok_and(|text| text.lines().next() == Some("sockets: used 0"))
-}
-
 /// Returns the numbers that no namespace or interface on the host has. The caller must hold the [`lock`].
 fn free_numbers() -> impl Iterator<Item = u32> {
     // An interface outlives the name of its namespace. Unlike /sys, this directory follows the caller's namespace.
@@ -320,26 +360,45 @@ fn free_numbers() -> impl Iterator<Item = u32> {
     (1..RANGE.hostmask().to_bits()).filter(move |number| !taken.contains(number))
 }
 
-/// Creates `count` namespaces, each with a number that is unique on the host.
-fn create_batch(prefix: &str, count: usize) -> Result<Vec<String>, String> {
-    let _guard = lock()?;
+/// Returns up to `count` free numbers, after deleting the tracked connections of their addresses. The caller must hold the
+/// [`lock`] until it has named their namespaces.
+fn allocate_numbers(count: usize) -> Vec<u32> {
+    static WARNING: Once = Once::new();
+
     let numbers: Vec<u32> = free_numbers().take(count).collect();
-    let names: Vec<String> = numbers.iter().map(|number| format!("{prefix}{number}")).collect();
-    let created = numbers.iter().zip(&names).try_for_each(|(number, name)| set_up(prefix, *number, name));
-    if created.is_err() {
-        delete(&names);
+    let addresses = numbers.iter().copied().map(address).collect();
+    if let Err(error) = conntrack::delete_entries(&addresses) {
+        WARNING.call_once(|| {
+tracing::warn!(%error, "a task may receive packets meant for a much earlier one; load nf_conntrack_netlink");
+});
+        return rotate_numbers(count);
     }
-    created.map(|()| names)
+    numbers
 }
 
-/// Creates a namespace for `exec` tasks.
-fn set_up(prefix: &str, number: u32, name: &str) -> Result<(), String> {
-    let namespace = namespaces::create(name)?;
-    connect(prefix, number, &namespace, "eth0", ANYWHERE)
+/// Returns up to `count` free numbers in round-robin order, which gives tracked connections the most time to expire.
+fn rotate_numbers(count: usize) -> Vec<u32> {
+    // The first round starts in the middle, because the lowest numbers may have been used recently.
+    let middle = RANGE.hostmask().to_bits() / 2;
+    let last: u32 = fs::read_to_string(LAST_NUMBER).unwrap_or_default().parse().unwrap_or(middle);
+    let (earlier, later): (Vec<u32>, Vec<u32>) = free_numbers().partition(|number| *number <= last);
+    let numbers: Vec<u32> = later.into_iter().chain(earlier).take(count).collect();
+
+    if let Some(last) = numbers.last()
+        && let Err(error) = fs::write(LAST_NUMBER, last.to_string())
+    {
+        tracing::warn!(%error, "cannot write {LAST_NUMBER}");
+    }
+    numbers
+}
+
+/// Configures an empty namespace for `exec` tasks.
+fn set_up(prefix: &str, number: u32, namespace: &Path) -> Result<(), String> {
+    connect(prefix, number, namespace, "eth0", ANYWHERE)
         .and_then(|()| {
-            inside(&namespace, || routing::add_task_rules().and_then(|()| allow_unprivileged_sockets()))
+            inside(namespace, || routing::add_task_rules().and_then(|()| allow_unprivileged_sockets()))
         })
-        .map_err(|error| format!("cannot set up the network namespace {name}: {error}"))
+        .map_err(|error| format!("cannot set up the network namespace {}: {error}", namespace.display()))
 }
 
 /// Lets every user listen on low ports and use `ping` in this thread's namespace, as Docker does.
@@ -441,17 +500,21 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use nix::mount::{MsFlags, mount};
-    use nix::sched::{CloneFlags, setns, unshare};
+    use nix::sched::{CloneFlags, unshare};
     use serde_json::Value;
 
     use super::*;
 
-    fn listen_in(network: PathBuf) -> TcpListener {
-        let listen = move || {
-            setns(File::open(network).unwrap(), CloneFlags::CLONE_NEWNET).unwrap();
-            TcpListener::bind("127.0.0.1:0").unwrap()
-        };
-        thread::spawn(listen).join().unwrap()
+    fn new_pool() -> Networks {
+        Networks::new("test", Firewall::new("test", Vec::new(), Vec::new())).unwrap()
+    }
+
+    fn wait_for(what: &str, condition: impl Fn() -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while !condition() {
+            assert!(Instant::now() < deadline, "timed out waiting for {what}");
+            thread::sleep(Duration::from_millis(10));
+        }
     }
 
     /// Runs `work` with an empty network namespace and an empty `/run`.
@@ -500,7 +563,7 @@ mod tests {
             let kept = Ipv4Addr::new(169, 254, 169, 254);
             let old = BTreeSet::from([kept, Ipv4Addr::new(168, 63, 129, 16)]);
             let new = BTreeSet::from([kept]);
-            set_up("test", 7, "task").unwrap();
+            set_up("test", 7, &namespaces::create("task").unwrap()).unwrap();
             routing::change_endpoints("task", &BTreeSet::new(), &old).unwrap();
             routing::change_endpoints("task", &old, &new).unwrap();
             routing::reconcile_host(&old).unwrap();
@@ -573,7 +636,7 @@ mod tests {
             return;
         }
         on_new_host(|| {
-            set_up("test", 7, "task").unwrap();
+            set_up("test", 7, &namespaces::create("task").unwrap()).unwrap();
             let add = || Link::find("eth0")?.add_route(RANGE, Some(Ipv4Addr::new(192, 0, 2, 1)));
             let error = inside(&namespaces::path("task"), add).unwrap_err().to_string();
             assert!(error.starts_with("cannot add a route to 198.18.0.0/16 through eth0: "), "{error}");
@@ -582,34 +645,106 @@ mod tests {
     }
 
     #[test]
-    fn reuses_network_across_runs_only_without_open_sockets() {
+    fn reuses_a_namespace_only_within_a_tenant_and_without_sockets_or_packets() {
         if !berth_test_support::require_root() {
             return;
         }
-        let owner = format!("test-networks-{}", std::process::id());
-        let networks = Networks::new(&owner, Firewall::new(&owner, Vec::new(), Vec::new())).unwrap();
-        let path = networks.acquire("a.1", "t", 70_001, None).unwrap();
-        let name = path.file_name().unwrap().to_str().unwrap().to_owned();
-        let used = Network { user: Some(70_001), ..Network::new(name) };
-        let socket = listen_in(path);
-        assert!(used.is_usable_by(70_001), "the same run can reuse it");
-        assert!(!used.is_usable_by(70_002));
-        drop(socket);
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while !used.is_usable_by(70_002) {
-            assert!(Instant::now() < deadline, "the namespace should have no sockets left");
-            thread::sleep(Duration::from_millis(10));
-        }
+        on_new_host(|| {
+            let networks = new_pool();
+            let first = networks.acquire("a", "t", None).unwrap();
+            assert_eq!(networks.acquire("a", "t", None).unwrap(), first);
+            networks.acquire("a", "other", None).unwrap_err();
+            wait_for("the netlink sockets to be freed", || !networks.state().used["a"].has_sockets());
+            networks.release("a");
+            assert_ne!(networks.acquire("b", "other", None).unwrap(), first);
+            assert_eq!(networks.acquire("c", "t", None).unwrap(), first);
 
-        let restarted = Networks::new(&owner, Firewall::new(&owner, Vec::new(), Vec::new())).unwrap();
-        let gone = namespaces::path(&format!("{}999999", prefix(&owner)));
-        restarted.recover([("old.1".to_owned(), gone)].into());
-        restarted.release("old.1");
-        assert!(
-            restarted.acquire("d.1", "t", 70_001, None).unwrap().exists(),
-            "a namespace lost in a reboot is not reused"
-        );
-        remove(&owner);
+            let _socket = inside(&first, || TcpListener::bind("127.0.0.1:0")).unwrap();
+            networks.release("c");
+            let second = networks.acquire("d", "t", None).unwrap();
+            assert!(!first.is_symlink());
+
+            inside(&second, || TcpStream::connect("127.0.0.1:1")).unwrap_err();
+            networks.release("d");
+            assert!(!second.is_symlink());
+        });
+    }
+
+    #[test]
+    fn pool_is_bounded_and_has_no_mounts() {
+        if !berth_test_support::require_root() {
+            return;
+        }
+        on_new_host(|| {
+            let networks = new_pool();
+            let count_mounts =
+                || fs::read_to_string("/proc/thread-self/mounts").unwrap().matches("berth.test.").count();
+            for tenant in 0..2 * RELEASED_MAX {
+                networks.acquire("a", &tenant.to_string(), None).unwrap();
+                networks.release("a");
+            }
+            assert!(names().count() < RELEASED_MAX + BATCH_SIZE.1);
+            assert_eq!(count_mounts(), 0);
+        });
+    }
+
+    #[test]
+    fn stale_link_reserves_its_address_until_released() {
+        if !berth_test_support::require_root() {
+            return;
+        }
+        on_new_host(|| {
+            let running = new_pool().acquire("a", "t", None).unwrap();
+            let restarted = new_pool();
+            let gone = namespaces::path("berth.test.999");
+            restarted.recover([("a".to_owned(), running.clone()), ("b".to_owned(), gone)].into());
+            assert_eq!(Vec::from_iter(names()), ["berth.test.1"]);
+
+            restarted.acquire("a", "t", None).unwrap_err();
+            assert_ne!(restarted.acquire("b", "t", None).unwrap(), running);
+            restarted.release("a");
+            assert!(!running.is_symlink());
+        });
+    }
+
+    #[test]
+    fn deletes_the_tracked_connections_of_allocated_addresses_only() {
+        if !berth_test_support::require_root() {
+            return;
+        }
+        on_new_host(|| {
+            // Only the first packet of a tracked connection passes the `nat` table.
+            let rules = "*raw\n-A OUTPUT -p udp --sport 6001 -j CT --zone 7\nCOMMIT\n\
+                         *nat\n-A OUTPUT -p udp --dport 9 -j DNAT --to-destination :7000\nCOMMIT\n";
+            run_tool("iptables-restore", &["-w"], rules).unwrap();
+            ip("route add local 198.18.0.0/16 dev lo");
+            let _server = UdpSocket::bind("0.0.0.0:7000").unwrap();
+            let count_new_connections = |from: u32, to: u32| {
+                run_tool("iptables", &["-w", "-t", "nat", "-Z"], "").unwrap();
+                for port in [6000, 6001] {
+                    UdpSocket::bind((address(from), port)).unwrap().send_to(b"x", (address(to), 9)).unwrap();
+                }
+                let rule = run_tool("iptables", &["-w", "-t", "nat", "-nvL", "OUTPUT", "1"], "").unwrap();
+                rule.split_whitespace().next().unwrap().parse::<u32>().unwrap()
+            };
+            let flows = [(1, 8), (8, 2), (8, 9)];
+
+            assert_eq!(flows.map(|(from, to)| count_new_connections(from, to)), [2, 2, 2]);
+            assert_eq!(allocate_numbers(2), [1, 2]);
+            assert_eq!(flows.map(|(from, to)| count_new_connections(from, to)), [2, 2, 0]);
+        });
+    }
+
+    #[test]
+    fn rotation_continues_after_the_last_number_and_wraps() {
+        if !berth_test_support::require_root() {
+            return;
+        }
+        on_new_host(|| {
+            fs::write(LAST_NUMBER, "65533").unwrap();
+            assert_eq!(rotate_numbers(2), [65_534, 1]);
+            assert_eq!(rotate_numbers(2), [2, 3]);
+        });
     }
 
     #[test]
@@ -632,8 +767,8 @@ mod tests {
             let tcp_server = TcpListener::bind("127.0.0.1:53").unwrap();
             let _other = TcpListener::bind("127.0.0.1:54").unwrap();
 
-            let networks = Networks::new("test", Firewall::new("test", Vec::new(), Vec::new())).unwrap();
-            let task = networks.acquire("a.1", "t", 70_001, None).unwrap();
+            let networks = new_pool();
+            let task = networks.acquire("a.1", "t", None).unwrap();
             let text = fs::read_to_string(networks.name_servers().unwrap()).unwrap();
             assert_eq!(text, "search example.com\nnameserver 169.254.1.1\n");
 

@@ -78,11 +78,6 @@ impl Secrets {
         Secrets(Arc::new(Store { dir, source, shares: Mutex::default() }))
     }
 
-    /// Returns the mount point of a root agent's tmpfs, which need not exist yet.
-    pub(crate) fn root(&self) -> PathBuf {
-        self.0.dir.clone()
-    }
-
     /// Fetches and stores an attempt's secrets. Returns `None` if it uses none. May block while waiting for a
     /// server.
     pub(crate) fn prepare(&self, kind: Kind, launch: &Launch) -> Result<Option<SecretDir>, SecretError> {

@@ -26,13 +26,14 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const TESTS: [(&str, &[&str]); 2] = [("cgroup_behavior", &[]), ("exec", EXEC_ARGUMENTS)];
 const EXEC_ARGUMENTS: &[&str] = &[
     "contract::",
-    "arrays::",
+    "slots::",
     // This reveals the tests that skip themselves.
     "--show-output",
-    // The guest has neither Perl nor cgroup v1. These tests run on the host.
+    // The guest has neither Perl nor Python, and is too slow for a burst. These tests run on the host.
     "--skip=task_sees_no_ipc_objects_of_previous_task",
     "--skip=each_task_has_its_own_progress",
-    "--skip=restart_removes_pooled_cgroups_of_killed_agent",
+    "--skip=slots::leaks::",
+    "--skip=burst_of_instant_tasks",
 ];
 
 /// The outcome of one guest boot.

@@ -146,6 +146,13 @@ fn opens_on_a_full_disk() {
 }
 
 #[test]
+fn attempt_stays_removed_if_the_log_could_not_record_that() {
+    let (mut disk, _) = disk_with_attempt();
+    disk.remove(&attempt_dir("a1")).unwrap();
+    assert_eq!(assignments(disk), []);
+}
+
+#[test]
 fn large_assignment_is_durable_outside_the_log() {
     let mut launch = sample_launch();
     launch.env.push(("B".into(), "x".repeat(INLINE_ASSIGNMENT_BYTES_MAX)));
@@ -224,7 +231,7 @@ fn term_and_specs_survive_power_loss() {
         journal.record_ack(3).unwrap();
         let mut disk = journal.into_disk();
         disk.power_loss(seed);
-        let (journal, entries) = open(disk);
+        let (journal, entries) = Journal::open(disk, NEW_ID, "boot-2").unwrap();
         assert_eq!(*journal.fence(), fence);
         assert_eq!(entries.len(), 1);
         assert_eq!(entries[0].assignment, start(1));

@@ -111,7 +111,7 @@ impl HostsFiles {
     pub(super) fn update(&mut self, routes: Option<Arc<Routes>>) -> Result<(), String> {
         let used: BTreeSet<&PathBuf> = self.users.values().collect();
         for (path, scope) in self.files.iter().filter(|(path, _)| !used.contains(path)) {
-            // A tenant's file stays, because replacing it would invalidate the tenant's warm sandboxes.
+            // A tenant's file stays, because replacing it would invalidate the sandboxes of the tenant's slots.
             if scope.run.is_some() && path.starts_with(&self.dir) {
                 let _ = fs::remove_file(path);
             }

@@ -20,9 +20,6 @@ use crate::process::read_small;
 #[cfg(test)]
 mod tests;
 
-/// Ends the name of a slot: a cgroup in which tasks with `share_sandbox` run one after another.
-pub const SLOT_SUFFIX: &str = ".slot";
-
 /// The cgroups of one task. Empty if the node cannot create any.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CgroupSet {
@@ -62,11 +59,6 @@ pub struct LiveUsage {
 impl CgroupSet {
     pub fn is_empty(&self) -> bool {
         self.unified.is_none() && self.v1.is_empty()
-    }
-
-    /// Returns the name of these cgroups if they are a slot.
-    pub fn slot(&self) -> Option<&str> {
-        self.unified.as_ref()?.file_name()?.to_str().filter(|name| name.ends_with(SLOT_SUFFIX))
     }
 
     /// Returns all cgroup directories, v2 first.
@@ -112,20 +104,12 @@ impl CgroupSet {
     /// # Errors
     /// Returns an error if the cgroup cannot be read or written.
     pub fn kill(&self, timeout: Duration) -> io::Result<bool> {
-        self.kill_with(timeout, || if self.kill_atomically()? { Ok(()) } else { self.kill_each() })
-    }
-
-    /// Like [`CgroupSet::kill`], but avoids `cgroup.kill`, after which some kernels also kill the next process that is
-    /// cloned into the cgroup.
-    pub(crate) fn kill_for_reuse(&self, timeout: Duration) -> io::Result<bool> {
-        self.kill_with(timeout, || self.kill_each())
-    }
-
-    fn kill_with(&self, timeout: Duration, send_signals: impl Fn() -> io::Result<()>) -> io::Result<bool> {
         let deadline = Instant::now() + timeout;
         let mut pause = Duration::from_micros(200);
         while self.is_populated()? {
-            send_signals()?;
+            if !self.kill_atomically()? {
+                self.kill_each()?;
+            }
             if !self.is_populated()? {
                 break;
             }
@@ -152,11 +136,6 @@ impl CgroupSet {
         }
     }
 
-    /// Returns true once every process in the v2 cgroup has left its system call and is frozen.
-    pub(crate) fn is_frozen(&self) -> bool {
-        self.unified.as_ref().is_some_and(|cgroup| read_counter(&cgroup.join("cgroup.events"), "frozen") == 1)
-    }
-
     /// Reads the counters. Unreadable counters are reported as zero.
     pub fn usage(&self) -> Usage {
         let memory = self.memory();
@@ -174,33 +153,12 @@ impl CgroupSet {
         read_number(&self.file("memory", "memory.current", "memory.usage_in_bytes"))
     }
 
-    /// Returns the bytes of page tables, inodes, buffers and other kernel memory.
-    pub(crate) fn kernel_memory(&self) -> u64 {
-        let text = fs::read_to_string(self.file("memory", "memory.stat", "memory.kmem.usage_in_bytes"))
-            .unwrap_or_default();
-        text.trim()
-            .parse()
-            .unwrap_or_else(|_| ["kernel", "sock"].iter().filter_map(|key| parse_counter(&text, key)).sum())
-    }
-
-    /// Returns the memory limit in bytes. Without a limit, this is `None` or a huge number.
-    pub(crate) fn memory_limit(&self) -> Option<u64> {
-        read_small(&self.file("memory", "memory.max", "memory.limit_in_bytes")).ok()?.trim().parse().ok()
-    }
-
-    /// Lowers the memory limit, if there is one, by a number of bytes.
-    pub(crate) fn lower_memory_limit(&self, bytes: u64) -> io::Result<()> {
-        let file = self.file("memory", "memory.max", "memory.limit_in_bytes");
-        let Ok(limit) = read_small(&file)?.trim().parse::<u64>() else { return Ok(()) };
-        let lowered = limit.saturating_sub(bytes).to_string();
-        fs::write(file, &lowered)?;
-        // Cgroup v1 also limits the sum of memory and swap, if it accounts for swap.
-        let with_swap = self.v1.get("memory").map(|cgroup| cgroup.join("memory.memsw.limit_in_bytes"));
-        with_swap.filter(|file| file.exists()).map_or(Ok(()), |file| fs::write(file, lowered))
+    pub(crate) fn memory_peak_file(&self) -> PathBuf {
+        self.file("memory", "memory.peak", "memory.max_usage_in_bytes")
     }
 
     pub(crate) fn memory_peak(&self) -> u64 {
-        match read_number(&self.file("memory", "memory.peak", "memory.max_usage_in_bytes")) {
+        match read_number(&self.memory_peak_file()) {
             // Cgroup v2 has no `memory.peak` before Linux 5.19, so fall back to the current usage.
             0 => self.memory(),
             peak => peak,

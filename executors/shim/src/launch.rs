@@ -6,6 +6,7 @@
 
 pub(crate) mod download;
 pub mod files;
+mod init;
 mod program;
 pub mod run_dir;
 pub mod secrets;
@@ -27,15 +28,16 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::stat::{Mode, fchmod};
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout, pipe2, write};
+use serde::{Deserialize, Serialize};
 
 use crate::disconnect::DisconnectTimeout;
-use crate::record::{FailureSource, FileSpec, LaunchSpec, StopSpec};
+use crate::record::{FailureSource, FileSpec, LaunchSpec};
 use crate::sandbox::container::{Reservation, ports};
-use crate::sandbox::warm::WarmSandbox;
-use crate::sandbox::{self, Sandbox, Step, init};
+use crate::sandbox::{self, Sandbox, Step};
 use crate::supervisor::control::{Reply, Request, Server};
 use crate::sys::{self, ExecStrings, Namespaces};
 
+pub(crate) use init::Init;
 pub(crate) use program::resolve_program;
 
 /// The task's working directory, relative to the attempt directory.
@@ -61,11 +63,8 @@ pub(crate) struct Task {
     pub(crate) child: Pid,
     pub(crate) stdout: File,
     pub(crate) stderr: File,
-    /// The pipe on which the init process reports the task's exit status; `None` if the task has no init
-    /// process.
-    pub(crate) status: Option<File>,
-    /// True if the child is a preloader. It acts as the init, but stays alive after it has reported on `status`.
-    pub(crate) is_preloader: bool,
+    /// `None` if the task has no namespaces, or is a container with an init of its own.
+    pub(crate) init: Option<Init>,
     /// Set if the task runs an image.
     pub(crate) reservation: Option<Reservation>,
 }
@@ -105,14 +104,36 @@ pub(crate) enum Error {
     #[error("{0} contains a NUL character; pass such a value in a file")]
     Nul(String),
     #[error("cannot {what}: {source}")]
-    Prepare { what: String, source: io::Error },
+    Prepare { what: &'static str, source: io::Error },
     #[error("cannot run `{program}`: {errno}")]
     Exec { program: String, errno: Errno },
     #[error("cannot {what}: {errno}")]
-    Child { what: String, errno: Errno },
+    Child { what: &'static str, errno: Errno },
 }
 
 impl Error {
+    fn prepare(what: &'static str) -> impl Fn(io::Error) -> Error {
+        move |source| Error::Prepare { what, source }
+    }
+
+    fn at_step(step: Step, errno: Errno, spec: &LaunchSpec) -> Error {
+        let what = match step {
+            Step::JoinCgroup => "join the cgroup",
+            Step::Fork => "fork in the new namespace",
+            Step::WorkDir => "enter the working directory",
+            Step::Exec => return Error::Exec { program: spec.command[0].clone(), errno },
+            // A volume is the likely cause, so waiting for the node to recover would not help.
+            Step::Root if spec.sandbox.iter().any(|sandbox| !sandbox.volumes.is_empty()) => {
+                return Error::Root(errno);
+            }
+            Step::Root => "build the task's root file system",
+            Step::User => "switch to the task's user",
+            Step::Seccomp => "install the seccomp filter",
+            Step::Session | Step::WithMessage => "prepare the task's process",
+        };
+        Error::Child { what, errno }
+    }
+
     pub(crate) fn failure_source(&self) -> FailureSource {
         match self {
             Error::NotInPath { .. }
@@ -147,6 +168,23 @@ impl Error {
     }
 }
 
+/// A process to start, with paths as it sees them.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Command {
+    pub(crate) program: PathBuf,
+    /// Includes the program's name.
+    pub(crate) arguments: Vec<String>,
+    pub(crate) environment: Vec<(String, String)>,
+    pub(crate) work_dir: PathBuf,
+}
+
+impl Command {
+    /// `program` is the resolved path of the spec's command.
+    pub(crate) fn new(spec: &LaunchSpec, program: PathBuf, work_dir: PathBuf) -> Command {
+        Command { program, arguments: spec.command.clone(), environment: spec.environment.clone(), work_dir }
+    }
+}
+
 /// The arguments of execve(2) and the working directory, as C strings built before the clone.
 #[derive(Debug)]
 pub(crate) struct ExecArgs {
@@ -157,17 +195,16 @@ pub(crate) struct ExecArgs {
 }
 
 impl ExecArgs {
-    /// Builds the arguments from `spec`. `program` is the resolved path of its command.
-    pub(crate) fn new(spec: &LaunchSpec, program: &Path, work_dir: &Path) -> Result<ExecArgs, Error> {
-        let arguments = spec
-            .command
+    pub(crate) fn new(command: &Command) -> Result<ExecArgs, Error> {
+        let Command { program, arguments, environment, work_dir } = command;
+        let arguments = arguments
             .iter()
             .enumerate()
             .map(|(index, text)| c_string(text.as_bytes(), format_args!("argument {index}")));
         Ok(ExecArgs {
             program: c_string(program.as_os_str().as_bytes(), "the program's path")?,
             arguments: strings(arguments)?,
-            environment: strings(spec.environment.iter().map(|(name, value)| variable(name, value)))?,
+            environment: strings(environment.iter().map(|(name, value)| variable(name, value)))?,
             work_dir: c_string(work_dir.as_os_str().as_bytes(), "the working directory")?,
         })
     }
@@ -181,104 +218,110 @@ impl ExecArgs {
     }
 }
 
+/// What the shim's child becomes.
+enum Role {
+    /// The init, which starts the tasks that it receives on this socket.
+    Init(OwnedFd),
+    /// The task's own program, if it has no namespaces, or else the init in its container.
+    Program { args: ExecArgs, stdout: OwnedFd, stderr: OwnedFd },
+}
+
 /// The child's state, prepared before the clone.
 struct Prepared<'a> {
-    args: ExecArgs,
+    role: Role,
+    /// Where the downloads go.
+    work_dir: CString,
     null: File,
     /// If `None`, the task reads from `null`.
     stdin: Option<&'a File>,
-    stdout: OwnedFd,
-    stderr: OwnedFd,
     failure: OwnedFd,
-    status: Option<OwnedFd>,
-    stop: StopSpec,
-    /// If true, the program in `args` is a container's own init.
-    is_container: bool,
     open_files: Option<u64>,
     /// The `tasks` files of the v1 cgroups that the child joins.
     v1_tasks_files: Vec<File>,
-    sandbox: Option<Sandbox<'a>>,
+    sandbox: Option<Sandbox>,
     /// The files to download.
     downloads: Vec<FileSpec>,
     /// The task's proxy environment variables.
     proxies: Vec<(String, String)>,
 }
 
-/// Starts the task in the attempt directory `dir` and waits until it has called exec, serving `control` in
-/// the meantime. In a warm sandbox, a spec with `preload` describes the preloader, which gets no task's directories.
+/// Builds a sandbox, starts the task of the attempt directory `dir` in it, and waits until that has called exec. Serves
+/// `control` in the meantime.
 pub(crate) fn launch(
     spec: &LaunchSpec,
     dir: &Path,
-    warm: Option<&WarmSandbox>,
     stdin: Option<&File>,
     control: &mut Server,
 ) -> Result<Task, Error> {
-    let prepare = |what: &str| {
-        let what = what.to_owned();
-        move |source: io::Error| Error::Prepare { what, source }
-    };
     ports::forward(spec).map_err(Error::Ports)?;
     let reservation = spec.container().map(Reservation::acquire).transpose();
-    let reservation = reservation.map_err(prepare("reserve the container's IDs and layers"))?;
+    let reservation = reservation.map_err(Error::prepare("reserve the container's IDs and layers"))?;
+    let sandbox = Sandbox::plan(spec, dir, reservation.as_ref()).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidInput => Error::Volume(error),
+        _ => Error::prepare("prepare the layout of the task's root file system")(error),
+    })?;
 
+    if spec.namespaces && reservation.is_none() {
+        let (channel, theirs) =
+            sys::message_sockets().map_err(io::Error::from).map_err(Error::prepare("create a socket"))?;
+        let visible = sandbox.as_ref().map(Sandbox::visible_paths);
+        let child = start_child(Role::Init(theirs), sandbox, spec, dir, stdin, control)?;
+        return Init::new(child, channel, visible).map_err(Error::prepare("open the init"))?.start(spec, dir);
+    }
+
+    // A container's init enters the working directory itself.
+    let work_dir = if reservation.is_some() { PathBuf::from("/") } else { spec.work_dir(dir) };
+    let args = ExecArgs::new(&Command::new(spec, resolve_program(spec, &work_dir, None)?, work_dir))?;
     let (stdout, stdout_end) = output_pipe(spec)?;
     let (stderr, stderr_end) = output_pipe(spec)?;
-    let (failure, failure_end) = pipe().map_err(prepare("create a pipe"))?;
-    let (status, status_end) = if spec.namespaces && warm.is_none() {
-        let (status, end) = pipe().map_err(prepare("create a pipe"))?;
-        (Some(File::from(status)), Some(end))
-    } else {
-        (None, None)
-    };
-    let unified = spec.cgroups.unified.as_deref();
-    let cgroup = unified.map(open_dir).transpose().map_err(prepare("open the cgroup"))?;
-    let work_dir = dir.join(WORK_DIR);
-    let sandbox =
-        Sandbox::plan(spec, dir, warm, reservation.as_ref()).map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidInput => Error::Volume(error),
-            _ => prepare("prepare the layout of the task's root file system")(error),
-        })?;
-    let is_preloader = warm.is_some() && spec.preload.is_some();
-    // A container's init enters the working directory itself.
-    let starts_in_root = reservation.is_some() || (is_preloader && spec.project.is_none());
-    let start_dir = if starts_in_root { PathBuf::from("/") } else { spec.work_dir(dir) };
+
+    let role = Role::Program { args, stdout: stdout_end, stderr: stderr_end };
+    let child = start_child(role, sandbox, spec, dir, stdin, control)?;
+    Ok(Task { child, stdout, stderr, init: None, reservation })
+}
+
+/// Starts a process in the task's cgroups and in new namespaces, and waits until it has taken on its role.
+fn start_child(
+    role: Role,
+    sandbox: Option<Sandbox>,
+    spec: &LaunchSpec,
+    dir: &Path,
+    stdin: Option<&File>,
+    control: &mut Server,
+) -> Result<Pid, Error> {
+    let (failure, failure_end) = pipe().map_err(Error::prepare("create a pipe"))?;
+    let cgroup = spec
+        .cgroups
+        .unified
+        .as_deref()
+        .map(open_dir)
+        .transpose()
+        .map_err(Error::prepare("open the cgroup"))?;
+    let null = OpenOptions::new().read(true).write(true).open("/dev/null");
     let prepared = Prepared {
-        args: ExecArgs::new(spec, &resolve_program(spec, &work_dir, sandbox.as_ref())?, &start_dir)?,
-        null: OpenOptions::new()
-            .read(true)
-            .write(true)
-            .open("/dev/null")
-            .map_err(prepare("open /dev/null"))?,
+        role,
+        work_dir: c_string(spec.work_dir(dir).as_os_str().as_bytes(), "the working directory")?,
+        null: null.map_err(Error::prepare("open /dev/null"))?,
         stdin,
-        stdout: stdout_end,
-        stderr: stderr_end,
         failure: failure_end,
-        status: status_end,
-        stop: spec.stop,
-        is_container: reservation.is_some(),
         open_files: spec.open_files,
-        v1_tasks_files: open_v1_tasks_files(spec).map_err(prepare("open the cgroup"))?,
+        v1_tasks_files: open_v1_tasks_files(spec).map_err(Error::prepare("open the cgroup"))?,
         sandbox,
         downloads: spec.files.iter().filter(|file| file.is_download()).cloned().collect(),
         proxies: spec.environment.iter().filter(|(name, _)| is_proxy(name)).cloned().collect(),
     };
-    let child = || prepared.run(failure.as_fd());
+
     let namespaces = match (spec.namespaces, &prepared.sandbox) {
         (false, _) => Namespaces::None,
         (true, None) => Namespaces::PidAndMount,
         (true, Some(sandbox)) => sandbox.namespaces(),
     };
-    let cgroup = cgroup.as_ref().map(File::as_fd);
-    let child = match warm {
-        Some(warm) => warm.start(cgroup, &child).map_err(io::Error::from),
-        None => sys::clone_process(namespaces, cgroup, child),
-    };
-    let child = Pid::from_raw(child.map_err(prepare(if spec.namespaces {
-        "create a PID namespace"
-    } else {
-        "fork"
-    }))?);
-    // Close our copies of the child's pipe ends, so that EOF on the failure pipe means that exec succeeded.
+    let child =
+        sys::clone_process(namespaces, cgroup.as_ref().map(File::as_fd), || prepared.run(failure.as_fd()));
+    let what = if spec.namespaces { "create a PID namespace" } else { "fork" };
+    let child = Pid::from_raw(child.map_err(Error::prepare(what))?);
+
+    // Close our copies of the child's pipe ends, so that EOF on the failure pipe means success.
     drop(prepared);
     if let Some(reason) = wait_for_files(&failure, spec, control) {
         let _ = kill(child, Signal::SIGKILL);
@@ -290,11 +333,11 @@ pub(crate) fn launch(
         let _ = waitpid(child, None);
         return Err(error);
     }
-    Ok(Task { child, stdout, stderr, status, is_preloader, reservation })
+    Ok(child)
 }
 
 /// Creates a pipe for a task's output. Returns the shim's non-blocking end and the task's end.
-pub(crate) fn output_pipe(spec: &LaunchSpec) -> Result<(File, OwnedFd), Error> {
+fn output_pipe(spec: &LaunchSpec) -> Result<(File, OwnedFd), Error> {
     let create = || -> io::Result<_> {
         let (reader, writer) = pipe()?;
         fcntl(&reader, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
@@ -308,7 +351,7 @@ pub(crate) fn output_pipe(spec: &LaunchSpec) -> Result<(File, OwnedFd), Error> {
         }
         Ok((File::from(reader), writer))
     };
-    create().map_err(|source| Error::Prepare { what: "create a pipe".to_owned(), source })
+    create().map_err(Error::prepare("create a pipe"))
 }
 
 impl Prepared<'_> {
@@ -339,41 +382,47 @@ impl Prepared<'_> {
             // is single-threaded.
             write(tasks_file, b"0").map_err(|error| (Step::JoinCgroup, error))?;
         }
-        let fork = |error| (Step::Fork, error);
-        dup2_stdin(self.stdin.unwrap_or(&self.null)).map_err(fork)?;
-        dup2_stdout(&self.stdout).map_err(fork)?;
-        dup2_stderr(&self.stderr).map_err(fork)?;
-        match &self.sandbox {
-            Some(sandbox) => sandbox.enter_root().map_err(|error| (Step::Root, error))?,
-            None if self.status.is_some() => sandbox::prepare_mounts(),
-            None => {}
+        self.redirect_streams().map_err(|error| (Step::Fork, error))?;
+        match (&self.sandbox, &self.role) {
+            (Some(sandbox), _) => sandbox.enter_root().map_err(|error| (Step::Root, error))?,
+            (None, Role::Init(_)) => sandbox::prepare_mounts(),
+            (None, Role::Program { .. }) => {}
         }
-        if let Some(sandbox) = &self.sandbox
-            && self.is_container
-        {
-            return self.exec_container(sandbox);
+        reset_inherited_limits(self.open_files);
+
+        match (&self.role, &self.sandbox) {
+            (Role::Program { args, .. }, Some(sandbox)) => self.exec_container(sandbox, args),
+            _ if !self.fetch() => Ok(127),
+            (Role::Program { args, .. }, None) => {
+                sandbox::enter(&args.work_dir, None)?;
+                Err((Step::Exec, args.exec()))
+            }
+            (Role::Init(channel), sandbox) => {
+                let settings = sandbox::init::Settings {
+                    security: sandbox.as_ref().map(Sandbox::security),
+                    has_own_network: sandbox.as_ref().is_some_and(Sandbox::has_own_network),
+                };
+                sandbox::init::run(channel.as_fd(), settings);
+                Ok(0)
+            }
         }
-        if !self.fetch() {
-            return Ok(127);
+    }
+
+    fn redirect_streams(&self) -> Result<(), Errno> {
+        dup2_stdin(self.stdin.unwrap_or(&self.null))?;
+        match &self.role {
+            Role::Init(_) => dup2_stdout(&self.null).and(dup2_stderr(&self.null)),
+            Role::Program { stdout, stderr, .. } => dup2_stdout(stdout).and(dup2_stderr(stderr)),
         }
-        let Some(status) = &self.status else { return Err(self.exec()) };
-        let task = sys::vfork(Namespaces::None, None, &|| {
-            let (step, errno) = self.exec();
-            self.report(step, errno);
-            127
-        })
-        .map_err(fork)?;
-        Ok(init::run(Pid::from_raw(task), self.stop, status.as_fd(), self.null.as_fd()))
     }
 
     /// Mounts the image, and replaces this process with the container's init. Returns only on failure.
-    fn exec_container(&self, sandbox: &Sandbox<'_>) -> Result<i32, (Step, Errno)> {
-        reset_inherited_limits(self.open_files);
+    fn exec_container(&self, sandbox: &Sandbox, args: &ExecArgs) -> Result<i32, (Step, Errno)> {
         if let Err(error) = sandbox.enter_image() {
             self.explain(&error.to_string(), error.depends_on_node());
             return Ok(127);
         }
-        sandbox::enter(&self.args.work_dir, Some(sandbox.security()))?;
+        sandbox::enter(&args.work_dir, Some(sandbox.security()))?;
 
         // Changing the user has cleared the parent-death signal.
         let _ = set_pdeathsig(Signal::SIGKILL);
@@ -383,7 +432,7 @@ impl Prepared<'_> {
 
         // PID 1 would discard a request to stop that arrives before the init waits for it.
         SigSet::all().thread_block().map_err(|errno| (Step::Session, errno))?;
-        Err((Step::Exec, self.args.exec()))
+        Err((Step::Exec, args.exec()))
     }
 
     /// Downloads the task's files in a child that runs as the task's user. Returns false after reporting a
@@ -393,10 +442,10 @@ impl Prepared<'_> {
             return true;
         }
         let child = sys::clone_process(Namespaces::None, None, || {
-            self.close_host_descriptors();
-            reset_inherited_limits(self.open_files);
+            // A path in an archive could otherwise reach the host through `/proc/self/fd`.
+            sys::close_others(3, Some(self.failure.as_fd()));
             if let Err((step, errno)) =
-                sandbox::enter(&self.args.work_dir, self.sandbox.as_ref().map(Sandbox::security))
+                sandbox::enter(&self.work_dir, self.sandbox.as_ref().map(Sandbox::security))
             {
                 self.report(step, errno);
                 return 1;
@@ -416,21 +465,6 @@ impl Prepared<'_> {
                 false
             }
         }
-    }
-
-    /// Enters the sandbox and execs the task. Returns only on failure, with the failed step.
-    fn exec(&self) -> (Step, Errno) {
-        self.close_host_descriptors();
-        reset_inherited_limits(self.open_files);
-        match sandbox::enter(&self.args.work_dir, self.sandbox.as_ref().map(Sandbox::security)) {
-            Ok(()) => (Step::Exec, self.args.exec()),
-            Err(error) => error,
-        }
-    }
-
-    /// Must precede the use of any tenant's path, which could otherwise reach the host through `/proc/self/fd`.
-    fn close_host_descriptors(&self) {
-        sys::close_others(3, Some(self.failure.as_fd()));
     }
 
     fn explain(&self, message: &str, retry_elsewhere: bool) {
@@ -505,30 +539,15 @@ fn read_failure(failure: OwnedFd, spec: &LaunchSpec) -> Option<Error> {
     }
     let number = |at: usize| i32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
     let errno = Errno::from_raw(number(4));
-    let what = match Step::from_number(number(0)) {
-        Some(Step::JoinCgroup) => "join the cgroup".to_owned(),
-        Some(Step::Fork) => "fork in the new namespace".to_owned(),
-        Some(Step::WorkDir) => format!("enter the working directory `{WORK_DIR}`"),
-        Some(Step::Exec) => return Some(Error::Exec { program: spec.command[0].clone(), errno }),
-        // A volume is the likely cause, so waiting for the node to recover would not help.
-        Some(Step::Root) if spec.sandbox.iter().any(|sandbox| !sandbox.volumes.is_empty()) => {
-            return Some(Error::Root(errno));
-        }
-        Some(Step::Root) => "build the task's root file system".to_owned(),
-        Some(Step::User) => "switch to the task's user".to_owned(),
-        Some(Step::Seccomp) => "install the seccomp filter".to_owned(),
-        Some(Step::WithMessage) => {
-            let mut text = Vec::new();
-            let _ = failure.take(FAILURE_TEXT_MAX.into()).read_to_end(&mut text);
-            let text = String::from_utf8_lossy(&text).into_owned();
-            return Some(Error::Explained(download::Failure {
-                text,
-                retry_elsewhere: errno == Errno::EAGAIN,
-            }));
-        }
-        Some(Step::Session) | None => "prepare the task's process".to_owned(),
-    };
-    Some(Error::Child { what, errno })
+    let step = Step::from_number(number(0)).unwrap_or(Step::Session);
+    if step != Step::WithMessage {
+        return Some(Error::at_step(step, errno, spec));
+    }
+
+    let mut text = Vec::new();
+    let _ = failure.take(FAILURE_TEXT_MAX.into()).read_to_end(&mut text);
+    let text = String::from_utf8_lossy(&text).into_owned();
+    Some(Error::Explained(download::Failure { text, retry_elsewhere: errno == Errno::EAGAIN }))
 }
 
 /// Returns true for variables such as `https_proxy`.
@@ -585,18 +604,14 @@ mod tests {
             work_dir: CString::new(home.path().as_os_str().as_bytes()).unwrap(),
         };
         let prepared = Prepared {
-            args,
+            work_dir: args.work_dir.clone(),
+            role: Role::Program { args, stdout: null().into(), stderr: null().into() },
             null: null(),
             stdin: None,
-            stdout: null().into(),
-            stderr: null().into(),
             failure: failure_end,
-            status: None,
-            stop: StopSpec::default(),
             open_files: None,
             v1_tasks_files: Vec::new(),
             sandbox: None,
-            is_container: false,
             downloads: Vec::new(),
             proxies: Vec::new(),
         };

@@ -1,4 +1,4 @@
-//! The shim: a small process that supervises one sandboxed attempt and outlives the agent.
+//! The shim: a small process that supervises the attempts of one slot, one at a time, and outlives the agent.
 //!
 //! ```text
 //! agent --order.rec on stdin--> shim --clone--> init (PID 1 in a new namespace) --fork--> task
@@ -12,8 +12,8 @@
 //!
 //! The agent locks `order.rec`, the launch spec, with flock(2) before it starts the shim, and the shim holds
 //! that lock until the task has finished. Any process can therefore test the lock to see whether an attempt
-//! still has a shim. The shim exits once `exit.rec` is on disk. For a task array, it may instead release the
-//! lock and wait for the next task.
+//! still has a shim. The shim exits once `exit.rec` is on disk. If the task has left nothing behind, the shim
+//! instead releases the lock and waits for the next task of the same run (see `slot`).
 //!
 //! Docker's containers have no shim. One process per node, [`disconnect::containers`], enforces their disconnect
 //! timeouts even when no agent is running. [`fence`] kills lock holders of both kinds.
@@ -36,13 +36,13 @@ pub mod fence;
 pub mod image;
 pub mod launch;
 pub mod log;
-mod preload;
 pub mod process;
 pub mod progress;
 pub mod project;
 pub mod record;
 pub mod tokens;
 pub mod sandbox;
+mod slot;
 pub mod supervisor;
 #[allow(unsafe_code, reason = "the only module with system calls that have no safe wrapper")]
 mod sys;
@@ -55,7 +55,7 @@ pub use sandbox::container::WRITABLE_LAYER_DIR;
 pub use sandbox::idmap::{EngineMount, EngineMountKind};
 pub use sandbox::ids::{LargeIds, Owner, SMALL_IDS, UnusableId, VOLUME_OWNER};
 pub use sandbox::probe::{KERNEL_MIN, Probe};
-pub use sandbox::rootfs::{TASK_DIR, TMP_DIR};
+pub use sandbox::rootfs::{SANDBOX_DIR, TASK_DIR, TMP_DIR};
 
 /// The first argument that makes the `berth` binary act as a shim. The second is the attempt's directory.
 pub const SHIM: &str = "__shim";

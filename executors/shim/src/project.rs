@@ -11,17 +11,18 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{
-    MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown, lchown, symlink,
-};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown, lchown};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, ResolveFlags, openat, openat2, unlinkat};
 
 use crate::record::fsync::open_output;
-use crate::venv::BYTECODE_IN_SANDBOX;
-use crate::{OUTPUT_FILE, WORK_DIR};
+use crate::{OUTPUT_FILE, SANDBOX_DIR, WORK_DIR};
+pub use spare::SPARE_COPIES_DIR;
+pub(crate) use spare::{ChangeTime, SpareCopy};
+
+mod spare;
 
 /// The path at which a sandbox or a container mounts the working directory of a task that has a project.
 pub const PROJECT_IN_SANDBOX: &str = "/berth/files";
@@ -47,8 +48,6 @@ pub struct Project {
     attempt_dir: PathBuf,
     /// Paths that are neither copied nor compared.
     skipped: BTreeSet<PathBuf>,
-    /// If true, the copy links to the node's cache of compiled modules.
-    pub(crate) has_bytecode: bool,
 }
 
 /// How a working directory differs from the project. Paths are relative to both.
@@ -80,22 +79,12 @@ impl Project {
     /// `task_files` are the paths of the task's own `files`, which take the place of the project's.
     pub fn new<'a>(source: &Path, attempt_dir: &Path, task_files: impl Iterator<Item = &'a str>) -> Project {
         let skipped = task_files.chain([PINS_DIR]).map(PathBuf::from).collect();
-        Project {
-            source: source.to_owned(),
-            attempt_dir: attempt_dir.to_owned(),
-            skipped,
-            has_bytecode: false,
-        }
+        Project { source: source.to_owned(), attempt_dir: attempt_dir.to_owned(), skipped }
     }
 
     /// Returns the project as the builder of a Python environment sees it, with the pins.
     pub(crate) fn for_builder(source: &Path, builder_dir: &Path) -> Project {
-        Project {
-            source: source.to_owned(),
-            attempt_dir: builder_dir.to_owned(),
-            skipped: BTreeSet::new(),
-            has_bytecode: false,
-        }
+        Project { source: source.to_owned(), attempt_dir: builder_dir.to_owned(), skipped: BTreeSet::new() }
     }
 
     /// Copies the project into the working directory, which must not be in use yet. `owner` is `(uid, gid)`; `None`
@@ -108,7 +97,6 @@ impl Project {
         let (user, group) = owner.unzip();
         let mut pending = vec![PathBuf::new()];
         while let Some(dir) = pending.pop() {
-            let mut has_modules = false;
             for entry in fs::read_dir(self.source.join(&dir))? {
                 let entry = entry?;
                 let path = dir.join(entry.file_name());
@@ -136,12 +124,6 @@ impl Project {
                 copy.set_permissions(original.permissions())?;
                 copy.set_modified(copy_time(&path, &original))?;
                 fchown(&copy, user, group)?;
-                has_modules |= path.extension().is_some_and(|extension| extension == "py");
-            }
-            if has_modules && self.has_bytecode {
-                let cache = dir.join(PYCACHE);
-                // This fails if the project has a directory of that name, which then takes precedence.
-                let _ = symlink(Path::new(BYTECODE_IN_SANDBOX).join(&cache), work_dir.join(&cache));
             }
         }
         Ok(())
@@ -219,8 +201,9 @@ impl Comparison {
         let text = String::from_utf8_lossy(&bytes);
         let mut paths = text.lines().filter_map(|line| line[line.find(['=', '<'])?..].strip_prefix('<'));
         let on_host = std::path::absolute(self.project.attempt_dir.join(WORK_DIR)).unwrap_or_default();
+        let roots = [PROJECT_IN_SANDBOX.into(), Path::new(SANDBOX_DIR).join(WORK_DIR), on_host];
         for path in paths.by_ref().take(OUTPUT_FILES_MAX).map(Path::new) {
-            let path = path.strip_prefix(PROJECT_IN_SANDBOX).or(path.strip_prefix(&on_host)).unwrap_or(path);
+            let path = roots.iter().find_map(|root| path.strip_prefix(root).ok()).unwrap_or(path);
             let inode = |flags: OFlags, resolve: ResolveFlags| {
                 let flags = flags | OFlags::PATH | OFlags::CLOEXEC;
                 let file =
@@ -342,11 +325,6 @@ impl Comparison {
     }
 
     fn remove_in(&self, dir: &File, dir_path: &Path) {
-        if self.project.has_bytecode
-            && entry_metadata(dir, PYCACHE.as_ref()).is_some_and(|cache| cache.is_symlink())
-        {
-            let _ = unlinkat(dir, PYCACHE, AtFlags::empty());
-        }
         for (name, original) in self.project.originals(dir_path) {
             let path = dir_path.join(&name);
             let is_unused =
@@ -366,6 +344,7 @@ impl Comparison {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::symlink;
     use std::process::Command;
 
     use super::*;

@@ -8,7 +8,7 @@ pub use disconnect::{Contact, ContainerTimeout};
 pub use exit::{ExitRecord, FailureSource, LogEnds, Outcome};
 pub use format::{Error, Record};
 pub use launch_spec::{
-    BuildSpec, DisconnectSpec, FileSource, FileSpec, LaunchSpec, LogSizes, Part, PreloadSpec, StopSpec,
+    BuildSpec, DisconnectSpec, FileSource, FileSpec, LaunchSpec, LogSizes, Part, StopSpec,
 };
 pub use run::RunRecord;
 pub use sandbox_spec::{SandboxSpec, VolumeSpec};

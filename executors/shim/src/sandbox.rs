@@ -4,30 +4,30 @@
 //! This module plans a sandbox before the clone and enters it afterward. `rootfs` builds the root file system
 //! from the host, with volumes from `idmap`. `container` builds it from an `overlay` of an image's layers
 //! instead, with users from `ids`. `init` is PID 1, and `seccomp` has the deny
-//! list. `warm` keeps part of a sandbox for the next task of an array, and `shared` keeps the rest.
-//! `probe` detects which of these features the host supports.
+//! list. `probe` detects which of these features the host supports.
 
 use std::ffi::CStr;
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
-use nix::sys::prctl::{set_keepcaps, set_no_new_privs};
+use nix::sys::prctl::{set_dumpable, set_keepcaps, set_no_new_privs};
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Gid, chdir, getegid, geteuid, setgroups, setsid, write};
 use seccompiler::BpfProgramRef;
+use serde::{Deserialize, Serialize};
 
 use crate::record::{LaunchSpec, SandboxSpec};
 use crate::sys::{self, Namespaces};
 use container::{ContainerRoot, Credentials, Reservation};
 use ids::Owner;
-use rootfs::{RootKind, Rootfs, TaskMounts};
-use warm::WarmSandbox;
+pub use init::has_carried_packets;
+use rootfs::Rootfs;
 
 pub(crate) mod container;
 pub(crate) mod idmap;
@@ -38,12 +38,13 @@ mod passwd;
 pub(crate) mod probe;
 pub(crate) mod rootfs;
 pub(crate) mod seccomp;
-pub(crate) mod shared;
-pub(crate) mod warm;
+
+/// `CAP_KILL`, `CAP_SETGID` and `CAP_SETUID`, with which an init starts and signals tasks.
+const INIT_CAPABILITIES: [u8; 3] = [5, 6, 7];
 
 /// The setup step at which the child process failed. It is sent to the parent as a number, along with the
 /// errno.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Step {
     JoinCgroup,
     Fork,
@@ -77,23 +78,20 @@ impl Step {
 
 /// The isolation settings of a task, prepared before its process is cloned.
 #[derive(Debug)]
-pub(crate) struct Sandbox<'a> {
+pub(crate) struct Sandbox {
     /// ID maps for the task's user namespace. `None` if the agent is root and needs no user namespace.
     id_maps: Option<IdMaps>,
-    root: RootDir<'a>,
+    root: RootDir,
     no_network: bool,
     network: Option<File>,
     hostname: Option<String>,
-    /// False for a preloader, which moves from one task's cgroup to the next.
-    has_cgroup_namespace: bool,
     security: SecurityContext,
 }
 
 #[derive(Debug)]
-enum RootDir<'a> {
+enum RootDir {
     Private(Rootfs),
     Container(Box<ContainerRoot>),
-    Warm(&'a WarmSandbox, TaskMounts),
 }
 
 /// A task's credentials, capabilities and seccomp filter.
@@ -107,13 +105,11 @@ pub(crate) struct SecurityContext {
     umask: Mode,
     /// The Linux capabilities to keep, by number.
     capabilities: Vec<u8>,
-    /// True if the shim has already emptied the capability bounding set.
-    bounding_set_dropped: bool,
     /// The seccomp filter to install. `None` disables seccomp.
     filter: Option<BpfProgramRef<'static>>,
 }
 
-impl<'a> Sandbox<'a> {
+impl Sandbox {
     /// Plans the sandbox that a launch spec requests. `dir` is the attempt directory.
     ///
     /// # Errors
@@ -121,21 +117,17 @@ impl<'a> Sandbox<'a> {
     pub(crate) fn plan(
         spec: &LaunchSpec,
         dir: &Path,
-        warm: Option<&'a WarmSandbox>,
         reservation: Option<&Reservation>,
-    ) -> io::Result<Option<Sandbox<'a>>> {
+    ) -> io::Result<Option<Sandbox>> {
         let Some(sandbox_spec) = &spec.sandbox else { return Ok(None) };
-        let is_preloader = warm.is_some() && spec.preload.is_some();
         let mut credentials = None;
-        let root = match (spec.container().zip(reservation), warm) {
-            (Some((container, reservation)), _) => {
+        let root = match spec.container().zip(reservation) {
+            Some((container, reservation)) => {
                 let (root, user) = ContainerRoot::plan(spec, sandbox_spec, container, dir, reservation)?;
                 credentials = Some(user);
                 RootDir::Container(Box::new(root))
             }
-            (None, Some(warm)) if is_preloader => RootDir::Warm(warm, TaskMounts::scratch(spec)?),
-            (None, Some(warm)) => RootDir::Warm(warm, warm.plan_mounts(dir, spec)?),
-            (None, None) => RootDir::Private(Rootfs::plan(sandbox_spec, dir, spec, RootKind::OneTask)?),
+            None => RootDir::Private(Rootfs::plan(sandbox_spec, dir, spec)?),
         };
 
         Ok(Some(Sandbox {
@@ -144,11 +136,7 @@ impl<'a> Sandbox<'a> {
             no_network: sandbox_spec.no_network,
             network: sandbox_spec.network.as_ref().map(File::open).transpose()?,
             hostname: sandbox_spec.hostname.clone(),
-            has_cgroup_namespace: !is_preloader,
-            security: SecurityContext {
-                bounding_set_dropped: warm.is_some(),
-                ..SecurityContext::new(sandbox_spec, credentials)
-            },
+            security: SecurityContext::new(sandbox_spec, credentials),
         }))
     }
 
@@ -161,12 +149,15 @@ impl<'a> Sandbox<'a> {
         &self.security
     }
 
-    /// Returns true if this host path is visible to the task.
-    pub(crate) fn is_visible(&self, path: &Path) -> bool {
+    pub(crate) fn has_own_network(&self) -> bool {
+        self.no_network || self.network.is_some()
+    }
+
+    /// Returns the host paths that the task sees.
+    pub(crate) fn visible_paths(&self) -> Vec<PathBuf> {
         match &self.root {
-            RootDir::Private(root) => root.is_visible(path),
-            RootDir::Container(_) => false,
-            RootDir::Warm(warm, mounts) => warm.is_visible(path) || mounts.is_visible(path),
+            RootDir::Private(root) => root.visible.clone(),
+            RootDir::Container(_) => Vec::new(),
         }
     }
 
@@ -175,11 +166,8 @@ impl<'a> Sandbox<'a> {
         if let Some(id_maps) = &self.id_maps {
             id_maps.write()?;
         }
-        if self.has_cgroup_namespace {
-            // Ignore errors: without a cgroup namespace, the only downside is that the task can see its cgroup's
-            // path.
-            let _ = unshare(CloneFlags::CLONE_NEWCGROUP);
-        }
+        // Without a cgroup namespace, the only downside is that the task can see its cgroup's path.
+        let _ = unshare(CloneFlags::CLONE_NEWCGROUP);
         if let Some(network) = &self.network {
             setns(network, CloneFlags::CLONE_NEWNET)?;
         }
@@ -194,7 +182,6 @@ impl<'a> Sandbox<'a> {
         }
         match &self.root {
             RootDir::Private(root) => root.enter(),
-            RootDir::Warm(warm, mounts) => warm.enter().and_then(|()| mounts.apply()),
             RootDir::Container(_) => Ok(()),
         }
     }
@@ -266,35 +253,54 @@ impl SecurityContext {
             umask: Mode::from_bits_truncate(if sandbox_spec.shares_files { 0o027 } else { 0o022 }),
             groups: sandbox_spec.groups.iter().copied().map(Gid::from_raw).collect(),
             capabilities: sandbox_spec.capabilities.clone(),
-            bounding_set_dropped: false,
             filter: (!sandbox_spec.disable_seccomp).then(seccomp::program),
         }
     }
 
-    /// Switches to the task's user, drops all capabilities except those that the node grants, and sets
-    /// `no_new_privs`.
-    fn drop_privileges(&self) -> Result<(), Errno> {
+    /// Applies the restrictions that an init shares with its tasks: all but their user and their capabilities.
+    fn confine(&self) -> Result<(), (Step, Errno)> {
         // Disable core dumps, which could fill the disk.
         let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
         umask(self.umask);
         sys::join_new_keyring();
+        // A container gets the rest in its user namespace.
+        if self.container.is_some() {
+            return Ok(());
+        }
+
+        sys::drop_capabilities(&self.capabilities);
+        let grouped = if self.user.is_some() { setgroups(&self.groups) } else { Ok(()) };
+        grouped.and_then(|()| set_no_new_privs()).map_err(|error| (Step::User, error))?;
+        self.filter.map_or(Ok(()), seccomp::install).map_err(|error| (Step::Seccomp, error))
+    }
+
+    /// Leaves this process only the privileges that it needs to run tasks.
+    fn confine_init(&self) -> Result<(), (Step, Errno)> {
+        self.confine()?;
+
+        // A rootless shim could not enter the namespaces of an init that is not dumpable. The capabilities keep tasks out
+        // of its memory too; see "Ptrace access mode checking" in ptrace(2).
+        set_dumpable(self.user.is_none())
+            .and_then(|()| {
+                sys::retain_capabilities(&[self.capabilities.as_slice(), &INIT_CAPABILITIES].concat())
+            })
+            .map_err(|error| (Step::User, error))
+    }
+
+    /// Switches to the task's user, and drops all capabilities except those that the node grants.
+    fn assume_user(&self) -> Result<(), Errno> {
         if let Some(credentials) = &self.container {
             return credentials.assume(&self.capabilities, self.filter.is_some());
         }
 
-        if !self.bounding_set_dropped {
-            sys::drop_capabilities(&self.capabilities);
-        }
         if !self.capabilities.is_empty() {
             // Without this flag, setresuid(2) would clear the capabilities.
             set_keepcaps(true)?;
         }
         if let Some(user) = self.user {
-            setgroups(&self.groups)?;
             idmap::switch_to(Owner::both(user))?;
         }
-        sys::set_capabilities(&self.capabilities)?;
-        set_no_new_privs()
+        sys::set_capabilities(&self.capabilities)
     }
 }
 
@@ -308,22 +314,19 @@ pub(crate) fn prepare_mounts() {
     }
 }
 
-/// Performs the final steps before exec: starts a new session, unblocks signals, drops privileges, enters the
-/// working directory and installs the seccomp filter.
+/// Gives a process that is not a child of the init the restrictions and the user of the task.
 ///
 /// Runs between clone and exec: allocates nothing.
 pub(crate) fn enter(work_dir: &CStr, security: Option<&SecurityContext>) -> Result<(), (Step, Errno)> {
+    security.map_or(Ok(()), SecurityContext::confine)?;
+    enter_as_user(work_dir, security)
+}
+
+/// Performs the final steps before exec: starts a new session, unblocks signals, switches the user, and enters the working
+/// directory.
+fn enter_as_user(work_dir: &CStr, security: Option<&SecurityContext>) -> Result<(), (Step, Errno)> {
     setsid().map_err(|error| (Step::Session, error))?;
     nix::sys::signal::SigSet::all().thread_unblock().map_err(|error| (Step::Session, error))?;
-    if let Some(security) = security {
-        security.drop_privileges().map_err(|error| (Step::User, error))?;
-    }
-    chdir(work_dir).map_err(|error| (Step::WorkDir, error))?;
-    match security {
-        // A container has its own filter by now.
-        Some(SecurityContext { filter: Some(program), container: None, .. }) => {
-            seccomp::install(program).map_err(|error| (Step::Seccomp, error))
-        }
-        _ => Ok(()),
-    }
+    security.map_or(Ok(()), SecurityContext::assume_user).map_err(|error| (Step::User, error))?;
+    chdir(work_dir).map_err(|error| (Step::WorkDir, error))
 }

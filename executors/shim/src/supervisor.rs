@@ -17,16 +17,15 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 
 use crate::disconnect::DisconnectTimeout;
 use crate::disconnect::watchdog::Watchdog;
-use crate::launch::Task;
+use crate::launch::{self, Init, Task};
 use crate::log::{Stream, Writer};
-use crate::preload;
 use crate::process::{Pidfd, Process};
 use crate::progress::socket::ProgressSocket;
-use crate::project::Project;
+use crate::project::{Project, SPARE_COPIES_DIR, SpareCopy};
 use crate::record::{LaunchSpec, LogEnds, Outcome};
 use crate::sandbox::container::Reservation;
-use crate::sandbox::init;
-use crate::sys::{self, ExitStatus};
+use crate::sandbox::init::Report;
+use crate::sys::{self, Exit, ExitStatus};
 use control::Server;
 use termination::{TaskProcesses, Termination};
 
@@ -66,6 +65,8 @@ pub(crate) struct TaskResult {
     /// The task exited after being asked to stop.
     pub(crate) stopped: bool,
     pub(crate) log_ends: LogEnds,
+    /// The exit of the main process, if an init has reported it.
+    pub(crate) exit: Option<Exit>,
 }
 
 /// Opens a signalfd(2) for SIGCHLD. All signals must be blocked.
@@ -80,11 +81,12 @@ pub(crate) struct Supervisor<'a> {
     spec: &'a LaunchSpec,
     termination: Termination,
     _reservation: Option<Reservation>,
-    status: Option<File>,
-    /// See [`Task::is_preloader`].
-    is_preloader: bool,
-    /// True once the preloader has left the task's cgroups alive.
-    is_parked: bool,
+    init: Option<Init>,
+    /// True until the init has reported the end of the task, or has exited.
+    awaits_report: bool,
+    report: Option<Report>,
+    /// The unchanged files of the project, once the task has finished.
+    spare: Option<SpareCopy>,
     outputs: [Output; 2],
     control: Server,
     progress: ProgressSocket,
@@ -112,7 +114,7 @@ fn disconnect_timeout_of(spec: &LaunchSpec) -> Option<DisconnectTimeout> {
 fn processes_of(spec: &LaunchSpec, task: &Task) -> TaskProcesses {
     TaskProcesses {
         child: task.child,
-        has_init: task.status.is_some(),
+        has_init: spec.namespaces,
         cgroups: spec.cgroups.clone(),
         stop: spec.stop,
     }
@@ -145,9 +147,10 @@ impl<'a> Supervisor<'a> {
             spec,
             termination: Termination::new(processes_of(spec, &task)),
             _reservation: task.reservation,
-            status: task.status,
-            is_preloader: task.is_preloader,
-            is_parked: false,
+            awaits_report: task.init.is_some(),
+            init: task.init,
+            report: None,
+            spare: None,
             outputs: [output(task.stdout, Stream::Stdout), output(task.stderr, Stream::Stderr)],
             control,
             progress,
@@ -176,9 +179,30 @@ impl<'a> Supervisor<'a> {
         self.has_finished()
     }
 
-    /// Returns true once the child has exited, unless the grace period continues for other processes.
+    /// Returns true once the child has exited, unless the grace period continues for other processes, or once the task
+    /// has left an init with no other process.
     fn has_finished(&self) -> bool {
-        self.exit_status.is_some() && !self.termination.awaits_other_processes()
+        self.is_clean() || (self.exit_status.is_some() && !self.termination.awaits_other_processes())
+    }
+
+    fn is_clean(&self) -> bool {
+        matches!(self.report, Some(Report::Exited { is_clean: true, .. }))
+    }
+
+    /// Returns true if the finished task lets another one follow in its slot.
+    fn leaves_slot_usable(&self) -> bool {
+        // The helper of a `berth exec` session could still start a process in the namespaces.
+        self.is_clean()
+            && !self.termination.is_stopping()
+            && !self.termination.was_status_queried()
+            && !self.watchdog.as_ref().is_some_and(Watchdog::has_fired)
+            // The kernel's counter cannot be reset.
+            && self.spec.cgroups.oom_kills() == 0
+    }
+
+    /// Returns what the next task can use. Also joins the watchdog, because the shim must have one thread when it forks.
+    pub(crate) fn finish(self) -> (Option<Init>, Option<SpareCopy>) {
+        (self.init, self.spare)
     }
 
     /// Checks for OOM kills and binds the control socket if necessary. A failed bind is retried later.
@@ -209,7 +233,7 @@ impl<'a> Supervisor<'a> {
             ];
             let owner_gone = self.wait(times.into_iter().flatten().min());
             self.reap();
-            self.read_preloader_report();
+            self.read_report();
             self.copy_output();
             self.progress.receive();
             self.progress.save(false);
@@ -239,10 +263,13 @@ impl<'a> Supervisor<'a> {
 
     /// Runs until the task has exited, its processes are gone and its output is in the log.
     pub(crate) fn run(&mut self) -> TaskResult {
-        self.timeout = self.exit_status.is_none().then(|| disconnect_timeout_of(self.spec)).flatten();
+        self.timeout = (!self.has_finished()).then(|| disconnect_timeout_of(self.spec)).flatten();
         self.event_loop(None);
         // Kill leftover processes before draining the output, so that they cannot hold the pipes open.
-        let has_survivors = !self.kill_remaining();
+        if !self.leaves_slot_usable() {
+            self.init = None;
+        }
+        let has_survivors = self.init.is_none() && !self.kill_remaining();
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while self.outputs.iter().any(|output| output.pipe.is_some()) && Instant::now() < deadline {
             self.wait(Some(deadline));
@@ -251,21 +278,26 @@ impl<'a> Supervisor<'a> {
         self.reap();
         self.progress.receive();
         self.progress.save(true);
-        let outcome = self.outcome();
+        let mut outcome = self.outcome();
         if !has_survivors && !self.is_preparing {
             self.check_project(&outcome);
         }
         if let Err(error) = crate::tokens::check_output(Path::new("."), self.spec.secrets.as_ref()) {
-            self.log(&format!("cannot check the outputs for tokens: {error}"));
+            self.log(&format!("error: the outputs are discarded, because they may contain a token: {error}"));
+            let _ = std::fs::remove_file(crate::OUTPUT_FILE);
+            if outcome == Outcome::Exited(0) {
+                outcome = Outcome::Exited(1);
+            }
         }
         self.outputs.iter_mut().for_each(|output| output.log.flush());
         let log_lost = self.outputs.iter().map(|output| output.log.lost()).sum();
         let [stdout, stderr] = self.outputs.each_ref().map(|output| Some(output.log.offset()));
         let stopped = self.termination.is_stopping();
-        TaskResult { outcome, log_lost, has_survivors, stopped, log_ends: LogEnds { stdout, stderr } }
+        let exit = if let Some(Report::Exited { exit, .. }) = self.report { Some(exit) } else { None };
+        TaskResult { outcome, exit, log_lost, has_survivors, stopped, log_ends: LogEnds { stdout, stderr } }
     }
 
-    /// Reports the files that a task has left in its copy of the project, and deletes the rest of the copy.
+    /// Reports the files that a task has left in its copy of the project, and removes the rest of the copy.
     fn check_project(&mut self, outcome: &Outcome) {
         let here = Path::new(".");
         let Some(comparison) = self.spec.project_in(here).map(Project::compare) else { return };
@@ -276,6 +308,11 @@ impl<'a> Supervisor<'a> {
             // If this fails, the log still has the warning.
             let _ = comparison.add_to_outputs(here);
         }
+
+        if let Some((init, sandbox)) = self.init.as_ref().zip(self.spec.sandbox.as_ref()) {
+            let dir = sandbox.root.with_file_name(SPARE_COPIES_DIR).join(&self.spec.slot);
+            self.spare = comparison.take_unchanged(dir, init.task_start);
+        }
         comparison.remove_unchanged();
     }
 
@@ -284,12 +321,12 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Adds a line of Berth's own to the task's stderr.
-    pub(crate) fn log(&mut self, line: &str) {
+    fn log(&mut self, line: &str) {
         let [_, stderr] = &mut self.outputs;
         stderr.log.write(format!("berth: {line}\n").as_bytes());
     }
 
-    /// Like [`Supervisor::run`], for a build or the imports that precede the task.
+    /// Like [`Supervisor::run`], for the build that precedes the task.
     pub(crate) fn run_preparation(&mut self) -> TaskResult {
         self.is_preparing = true;
         self.run()
@@ -298,51 +335,30 @@ impl<'a> Supervisor<'a> {
     /// Goes on to supervise the task after its preparation, whose logs it continues.
     pub(crate) fn continue_with(&mut self, task: Task) {
         self.termination.restart(processes_of(self.spec, &task));
-        self.status = task.status;
+        self.awaits_report = task.init.is_some();
+        self.init = task.init;
+        self.report = None;
         self.exit_status = None;
         self.is_preparing = false;
-        self.is_parked = false;
         for (output, pipe) in self.outputs.iter_mut().zip([task.stdout, task.stderr]) {
             output.pipe = Some(pipe);
         }
     }
 
-    /// Returns true if the task was forked by a preloader, which now waits for the next one.
-    pub(crate) fn has_parked_preloader(&self) -> bool {
-        self.is_parked
-    }
-
-    /// Treats a preloader's report like the exit of the child, and parks the preloader before the task's cgroups are killed.
-    fn read_preloader_report(&mut self) {
-        let Some(socket) = self.status.as_mut().filter(|_| self.is_preloader) else { return };
-        let mut bytes = [0; 5];
-        let reported = match socket.read_exact(&mut bytes) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-            read => read.ok().and_then(|()| init::decode(bytes)),
-        };
-        self.status = None;
-        // Without a valid report, the task lasts until the preloader exits.
-        let Some((status, preload)) = reported.zip(self.spec.preload.as_ref()) else { return };
-        if self.exit_status.replace(status).is_none() {
-            let child = self.termination.processes().child;
-            self.is_parked = preload::park(child, &self.spec.cgroups, preload).is_ok();
-            if !self.is_parked {
-                self.termination.kill_child();
-            }
-            self.termination.on_reaped(child.as_raw());
+    /// Reads the init's report on the end of the task, if that has arrived.
+    fn read_report(&mut self) {
+        let Some(init) = self.init.as_ref().filter(|_| self.awaits_report) else { return };
+        let channel = init.channel.as_fd();
+        if poll(&mut [PollFd::new(channel, PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(1) {
+            self.report = Report::receive(channel);
+            self.awaits_report = false;
         }
-    }
-
-    /// Returns true if a `berth exec` session may have looked up the task. If so, the session's helper
-    /// process could still start a process in the task's namespaces.
-    pub(crate) fn had_exec_session(&self) -> bool {
-        self.termination.was_status_queried()
     }
 
     /// Keeps killing the task's processes until none remain. Only needed if the task has neither a cgroup nor
     /// namespaces. In that case, its orphans can be found only as descendants of this process (a subreaper),
     /// so they must be killed before it exits.
-    pub(crate) fn kill_survivors(mut self) {
+    pub(crate) fn kill_survivors(&mut self) {
         while self.spec.cgroups.is_empty() && !self.spec.namespaces && self.termination.kill_descendants() {
             self.reap();
             thread::sleep(KILL_RETRY_INTERVAL);
@@ -365,8 +381,8 @@ impl<'a> Supervisor<'a> {
         fds.push(PollFd::new(self.progress.descriptor(), PollFlags::POLLIN));
         fds.extend(self.control.descriptors().map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
         let pipes = self.outputs.iter().filter_map(|output| output.pipe.as_ref());
-        let report = self.status.as_ref().filter(|_| self.is_preloader && self.exit_status.is_none());
-        fds.extend(pipes.chain(report).map(|pipe| PollFd::new(pipe.as_fd(), PollFlags::POLLIN)));
+        let report = self.init.as_ref().filter(|_| self.awaits_report).map(|init| init.channel.as_fd());
+        fds.extend(pipes.map(AsFd::as_fd).chain(report).map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
         match poll(&mut fds, timeout) {
             Ok(_) => self.stop_with.is_some() && fds[0].any().unwrap_or(false),
             Err(Errno::EINTR) => false,
@@ -381,21 +397,22 @@ impl<'a> Supervisor<'a> {
     /// Reaps the child and any adopted orphans.
     fn reap(&mut self) {
         while let Ok(Some(_)) = self.signals.read_signal() {}
-        while let Some((pid, status)) = sys::reap() {
+        while let Some((pid, exit)) = sys::reap() {
             if self.termination.on_reaped(pid) {
-                self.exit_status = Some(status);
+                self.exit_status = Some(exit.status);
             }
         }
     }
 
     /// Copies output from the pipes to the log. Each call reads at most one full pipe buffer per stream.
     fn copy_output(&mut self) {
+        let is_running = self.exit_status.is_none() && self.report.is_none();
         for output in &mut self.outputs {
             let Some(pipe) = &mut output.pipe else { continue };
             match pipe.read(&mut self.buffer) {
                 Ok(0) => output.pipe = None,
                 Ok(count) => {
-                    if self.watchdog.is_none() && !self.is_preparing && self.exit_status.is_none() {
+                    if self.watchdog.is_none() && !self.is_preparing && is_running {
                         self.watchdog = disconnect_timeout_of(self.spec)
                             .map(|timeout| Watchdog::start(timeout, self.termination.processes().clone()));
                     }
@@ -424,11 +441,8 @@ impl<'a> Supervisor<'a> {
     /// namespace but no cgroup needs no killing, because the namespace is empty once its init has died.
     fn kill_remaining(&mut self) -> bool {
         // After a write to `cgroup.kill`, some kernels also kill processes that are later cloned into the cgroup.
-        if self.is_preparing && self.spec.namespaces && !self.is_preloader {
+        if self.is_preparing && self.spec.namespaces {
             return true;
-        }
-        if self.spec.cgroups.slot().is_some() {
-            return self.spec.cgroups.kill_for_reuse(KILL_TIMEOUT).unwrap_or(false);
         }
         if !self.spec.cgroups.is_empty() {
             return self.spec.cgroups.kill(KILL_TIMEOUT).unwrap_or(false);
@@ -446,18 +460,22 @@ impl<'a> Supervisor<'a> {
         true
     }
 
-    /// Returns the task's exit status as reported by the init, or the init's own status if it died without
-    /// reporting.
-    fn outcome(&mut self) -> Outcome {
+    /// Returns the task's exit status as reported by the init, or else that of the shim's child.
+    fn outcome(&self) -> Outcome {
         if self.disconnected || self.watchdog.as_ref().is_some_and(Watchdog::has_fired) {
             return Outcome::Disconnected;
         }
-        let mut bytes = [0; 5];
-        let reported = match &mut self.status {
-            Some(status) => status.read_exact(&mut bytes).ok().and_then(|()| init::decode(bytes)),
-            None => None,
+        let status = match &self.report {
+            Some(Report::Exited { exit, .. }) => Some(exit.status),
+            Some(Report::Failed(failure)) => {
+                let error = launch::Error::from_init(failure.clone(), self.spec);
+                return Outcome::NotStarted { cause: error.to_string(), source: error.failure_source() };
+            }
+            // The init has died, and the kernel has killed the task.
+            _ if self.spec.namespaces && self.spec.container().is_none() => None,
+            _ => self.exit_status,
         };
-        match reported.or(self.exit_status) {
+        match status {
             Some(ExitStatus::Exited(code)) if self.spec.container().is_some() => Outcome::of_container(code),
             Some(ExitStatus::Exited(code)) => Outcome::Exited(code),
             Some(ExitStatus::Signaled(signal)) => Outcome::Signaled(signal),

@@ -1,6 +1,5 @@
 //! System calls that have no safe wrapper elsewhere. All of the crate's unsafe code is in this file.
 
-use std::arch::asm;
 use std::ffi::{CStr, CString};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -8,7 +7,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
 
 use nix::errno::Errno;
-use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use nix::sys::signal::Signal;
+use nix::sys::socket::{
+    AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType, recvmsg, sendmsg,
+    socketpair,
+};
+use serde::{Deserialize, Serialize};
 
 /// The clone3(2) flag that starts a process in a given cgroup. Defined here because `libc` declares it as a
 /// 32-bit integer, which overflows.
@@ -19,7 +23,6 @@ const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 pub(crate) enum Namespaces {
     None,
     PidAndMount,
-    IpcAndUts,
     /// PID, mount, IPC and UTS namespaces.
     Sandbox,
     /// The `Sandbox` namespaces plus a user namespace, in which the child of a non-root process has the
@@ -39,7 +42,6 @@ fn clone_args(namespaces: Namespaces, cgroup: Option<BorrowedFd<'_>>) -> libc::c
     let flags = match namespaces {
         Namespaces::None => 0,
         Namespaces::PidAndMount => pid_and_mount,
-        Namespaces::IpcAndUts => ipc_and_uts,
         Namespaces::Sandbox => pid_and_mount | ipc_and_uts,
         Namespaces::RootlessSandbox => pid_and_mount | ipc_and_uts | libc::CLONE_NEWUSER,
         Namespaces::User => libc::CLONE_NEWUSER,
@@ -87,51 +89,25 @@ pub(crate) fn clone_process(
 /// Starts a process that runs `child` in this process's address space, like vfork(2), to avoid copying the
 /// address space. Returns the PID once the child has called exec or exited. `child` must not allocate, and
 /// all signals must be blocked.
-pub(crate) fn vfork<F: Fn() -> i32>(
-    namespaces: Namespaces,
-    cgroup: Option<BorrowedFd<'_>>,
-    child: &F,
-) -> Result<i32, Errno> {
-    extern "C" fn entry<F: Fn() -> i32>(child: &F) -> ! {
-        let status = child();
-        // SAFETY: `_exit` terminates without running the parent's destructors or exit handlers.
-        unsafe { libc::_exit(status) }
+pub(crate) fn vfork<F: Fn() -> i32>(child: &F) -> Result<i32, Errno> {
+    extern "C" fn entry<F: Fn() -> i32>(child: *mut libc::c_void) -> i32 {
+        // SAFETY: this is the reference that was passed to `clone`.
+        unsafe { (*child.cast::<F>())() }
     }
-    // A 256 KiB stack with 16-byte alignment. Untouched pages cost nothing.
-    let mut stack = Box::<[u128]>::new_uninit_slice(16 << 10);
-    let mut args = clone_args(namespaces, cgroup);
-    args.flags |= u64::from((libc::CLONE_VM | libc::CLONE_VFORK).unsigned_abs());
-    (args.stack, args.stack_size) =
-        (stack.as_mut_ptr().expose_provenance() as u64, size_of_val(&*stack) as u64);
-    let entry: extern "C" fn(&F) -> ! = entry::<F>;
-    let result: i64;
-    // libc has no `clone3` wrapper, and no other call can start a process in a cgroup. The child starts on an
-    // empty stack, so it could not return from a function such as `syscall`.
-    //
-    // SAFETY: this process's only thread is suspended until the child execs or exits, so the stack and the
-    // closure outlive their use and nothing runs concurrently with the child. The child never leaves this
-    // block, and a panic cannot unwind out of `entry`. `args` outlives the call, and its exact size is
-    // passed.
-    unsafe {
-        #[cfg(target_arch = "x86_64")]
-        asm!(
-            "syscall", "test rax, rax", "jnz 2f", "mov rdi, rdx", "call r8", "2:",
-            inlateout("rax") libc::SYS_clone3 => result,
-            in("rdi") &raw const args, in("rsi") size_of_val(&args), in("rdx") ptr::from_ref(child), in("r8") entry,
-            out("rcx") _, out("r11") _,
-        );
-        #[cfg(target_arch = "aarch64")]
-        asm!(
-            "svc 0", "cbnz x0, 2f", "mov x0, x2", "blr x3", "2:",
-            in("x8") libc::SYS_clone3,
-            inlateout("x0") &raw const args => result,
-            in("x1") size_of_val(&args), in("x2") ptr::from_ref(child), in("x3") entry,
-        );
-    }
+    // A 64 KiB stack with 16-byte alignment. Untouched pages cost nothing.
+    let mut stack = Box::<[u128]>::new_uninit_slice(4 << 10);
+    let top = stack.as_mut_ptr_range().end;
+    let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
+
+    // SAFETY: this process's only thread is suspended until the child execs or exits, so the stack and the closure
+    // outlive their use, and nothing runs concurrently with the child. A panic cannot unwind out of `entry`.
+    let pid = Errno::result(unsafe {
+        libc::clone(entry::<F>, top.cast(), flags, ptr::from_ref(child).cast_mut().cast())
+    });
+
     // Disable transparent huge pages again, because the child enabled them while it shared our address space.
     let _ = nix::sys::prctl::set_thp_disable(true);
-    let result = i32::try_from(result).expect("the result is a PID or a negated errno");
-    if result < 0 { Err(Errno::from_raw(-result)) } else { Ok(result) }
+    pid
 }
 
 /// `MOUNT_ATTR_*` flags; see mount_setattr(2).
@@ -290,6 +266,22 @@ pub(crate) fn drop_capabilities(kept: &[u8]) {
 
 /// Sets exactly these capabilities, including the ambient set so that they survive exec. See capabilities(7).
 pub(crate) fn set_capabilities(numbers: &[u8]) -> Result<(), Errno> {
+    capset(numbers, true)?;
+    for number in numbers {
+        let number = libc::c_ulong::from(*number);
+        // SAFETY: only integer arguments are passed.
+        let raised = unsafe { libc::prctl(libc::PR_CAP_AMBIENT, libc::PR_CAP_AMBIENT_RAISE, number, 0, 0) };
+        Errno::result(raised)?;
+    }
+    Ok(())
+}
+
+/// Keeps only these capabilities, without passing them on to other programs.
+pub(crate) fn retain_capabilities(numbers: &[u8]) -> Result<(), Errno> {
+    capset(numbers, false)
+}
+
+fn capset(numbers: &[u8], is_inheritable: bool) -> Result<(), Errno> {
     #[repr(C)]
     struct Header {
         version: u32,
@@ -309,17 +301,10 @@ pub(crate) fn set_capabilities(numbers: &[u8]) -> Result<(), Errno> {
         let bit = 1u32 << (number % 32);
         word.effective |= bit;
         word.permitted |= bit;
-        word.inheritable |= bit;
+        word.inheritable |= if is_inheritable { bit } else { 0 };
     }
     // SAFETY: both structs outlive the call and have the sizes that `_LINUX_CAPABILITY_VERSION_3` requires.
-    Errno::result(unsafe { libc::syscall(libc::SYS_capset, &raw const header, data.as_ptr()) })?;
-    for number in numbers {
-        let number = libc::c_ulong::from(*number);
-        // SAFETY: only integer arguments are passed.
-        let raised = unsafe { libc::prctl(libc::PR_CAP_AMBIENT, libc::PR_CAP_AMBIENT_RAISE, number, 0, 0) };
-        Errno::result(raised)?;
-    }
-    Ok(())
+    Errno::result(unsafe { libc::syscall(libc::SYS_capset, &raw const header, data.as_ptr()) }).map(drop)
 }
 
 /// Installs a seccomp filter without setting `no_new_privs`, which requires `CAP_SYS_ADMIN`. See seccomp(2).
@@ -375,7 +360,23 @@ pub(crate) fn join_new_keyring() {
     unsafe { libc::syscall(libc::SYS_keyctl, JOIN_SESSION_KEYRING, ptr::null::<libc::c_char>()) };
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// How a process has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Exit {
+    pub(crate) status: ExitStatus,
+    /// The largest resident size of the process and of those that it has reaped, in bytes.
+    pub(crate) resident_peak: u64,
+    /// The CPU time of the same processes together.
+    pub(crate) cpu_ms: u64,
+}
+
+impl Exit {
+    pub(crate) fn signaled(signal: Signal) -> Exit {
+        Exit { status: ExitStatus::Signaled(signal as i32), resident_peak: 0, cpu_ms: 0 }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ExitStatus {
     Exited(i32),
     Signaled(i32),
@@ -383,22 +384,28 @@ pub(crate) enum ExitStatus {
 
 /// Reaps one exited child and returns its PID and status, or `None` if there is none. Unlike the wrapper in
 /// nix, this does not lose a child that was killed by a real-time signal.
-pub(crate) fn reap() -> Option<(i32, ExitStatus)> {
+pub(crate) fn reap() -> Option<(i32, Exit)> {
     let mut status = 0;
-    // SAFETY: the pointer refers to a live integer.
-    let pid = unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG) };
-    let exit_status = if libc::WIFSIGNALED(status) {
+    // SAFETY: all zeros is a valid value for this struct of integers.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    // SAFETY: both pointers refer to live values.
+    let pid = unsafe { libc::wait4(-1, &raw mut status, libc::WNOHANG | libc::__WALL, &raw mut usage) };
+
+    let status = if libc::WIFSIGNALED(status) {
         ExitStatus::Signaled(libc::WTERMSIG(status))
     } else {
         ExitStatus::Exited(libc::WEXITSTATUS(status))
     };
-    (pid > 0).then_some((pid, exit_status))
+    let ms = |time: libc::timeval| time.tv_sec.unsigned_abs() * 1000 + time.tv_usec.unsigned_abs() / 1000;
+    let cpu_ms = ms(usage.ru_utime) + ms(usage.ru_stime);
+    (pid > 0).then_some((pid, Exit { status, resident_peak: usage.ru_maxrss.unsigned_abs() * 1024, cpu_ms }))
 }
 
-/// Ignores SIGCHLD, so that the kernel reaps children automatically.
-pub(crate) fn auto_reap_children() {
-    // SAFETY: `SIG_IGN` installs no handler.
-    unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };
+/// Returns the I/O class and priority of a process, or -1. See ioprio_get(2).
+pub(crate) fn io_priority(pid: i32) -> i64 {
+    const WHO_PROCESS: libc::c_long = 1;
+    // SAFETY: only integer arguments are passed.
+    unsafe { libc::syscall(libc::SYS_ioprio_get, WHO_PROCESS, pid) }
 }
 
 /// Closes all file descriptors from `first` up, except `keep`. See close_range(2).
@@ -428,6 +435,11 @@ pub(crate) fn close_others(first: u32, keep: Option<BorrowedFd<'_>>) {
 pub(crate) fn can_close_others() -> bool {
     // SAFETY: no memory is accessed, and this descriptor cannot be open.
     unsafe { libc::syscall(libc::SYS_close_range, u32::MAX, u32::MAX, 0) == 0 }
+}
+
+/// Creates two connected sockets that keep the boundaries of messages.
+pub(crate) fn message_sockets() -> Result<(OwnedFd, OwnedFd), Errno> {
+    socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)
 }
 
 /// Sends bytes and file descriptors (`SCM_RIGHTS`) over a Unix socket.

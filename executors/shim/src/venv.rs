@@ -10,13 +10,11 @@
 //! A builder runs in the task's sandbox and never sees the cache. Its stdin is `build.lock`. It locks that file, and
 //! has nothing to do if the file has been unlinked by then. Otherwise it creates [`BUILD_DIR`] and makes it durable,
 //! or writes [`ERROR_FILE`] and fails.
-//!
-//! An entry can instead hold the bytecode of an upload (`docs/adr/0155`). No task waits for another one to build that.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::cache::Lease;
 use crate::record::{BuildSpec, LaunchSpec, SandboxSpec, StopSpec};
@@ -25,15 +23,13 @@ use crate::record::{BuildSpec, LaunchSpec, SandboxSpec, StopSpec};
 pub const VENV_DIR: &str = "venv";
 /// The mount point of the environment in a sandbox.
 pub const VENV_IN_SANDBOX: &str = "/berth/venv";
-/// The mount point of the upload's bytecode in a sandbox.
-pub(crate) const BYTECODE_IN_SANDBOX: &str = "/berth/bytecode";
 /// The builder's own attempt directory, relative to the task's. If it could write to the task's directories, it could
 /// replace them with symlinks before they are mounted.
 pub const BUILDER_DIR: &str = "task/builder";
-/// The builder's result, relative to the attempt directory.
-pub const BUILD_DIR: &str = "task/builder/task/venv";
-/// The builder's explanation of its failure, relative to the attempt directory.
-pub const ERROR_FILE: &str = "task/builder/task/error";
+/// The builder's result, relative to [`BUILDER_DIR`].
+pub const BUILD_DIR: &str = "task/venv";
+/// The builder's explanation of its failure, relative to [`BUILDER_DIR`].
+pub const ERROR_FILE: &str = "task/error";
 const BUILD_LOCK: &str = "build.lock";
 /// The number of bytes of [`ERROR_FILE`] that fit in an attempt's result.
 const ERROR_BYTES_MAX: u64 = 960;
@@ -68,7 +64,7 @@ impl Build {
         let venv = self.entry.join(VENV_DIR);
         if !venv.exists() {
             // Check the result only once it is out of the builder's reach. A symlink would mount a host directory.
-            fs::rename(BUILD_DIR, VENV_DIR)?;
+            fs::rename(Path::new(BUILDER_DIR).join(BUILD_DIR), VENV_DIR)?;
             if !fs::symlink_metadata(VENV_DIR)?.is_dir() {
                 return Err(io::ErrorKind::NotADirectory.into());
             }
@@ -84,7 +80,8 @@ impl Build {
     pub(crate) fn into_failure(self) -> String {
         let mut text = Vec::new();
         let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-        let file = OpenOptions::new().read(true).custom_flags(flags).open(ERROR_FILE);
+        let file =
+            OpenOptions::new().read(true).custom_flags(flags).open(Path::new(BUILDER_DIR).join(ERROR_FILE));
         match file.and_then(|file| file.take(ERROR_BYTES_MAX).read_to_end(&mut text)) {
             Ok(1..) => String::from_utf8_lossy(&text).into_owned(),
             Ok(0) | Err(_) => "see the task's log".to_owned(),
@@ -99,9 +96,7 @@ impl BuildSpec {
             read_only_paths: [sandbox.read_only_paths.as_slice(), self.read_only_paths.as_slice()].concat(),
             writable_paths: Vec::new(),
             volumes: Vec::new(),
-            // The compiler of the bytecode needs the environment's interpreter.
-            venv: sandbox.venv.filter(|venv| !venv.starts_with(&self.entry)),
-            bytecode: None,
+            venv: None,
             ..sandbox
         });
         LaunchSpec {
@@ -110,7 +105,8 @@ impl BuildSpec {
             secret_environment: self.variables.clone(),
             sandbox,
             run_dir: None,
-            preload: None,
+            preloader: None,
+            may_reuse_slot: false,
             files: Vec::new(),
             stop: StopSpec::default(),
             ..task.clone()

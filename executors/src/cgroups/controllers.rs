@@ -56,11 +56,6 @@ pub(super) fn v2_cpu_milli(path: &Path) -> u64 {
     read_limit(path, "cpu.weight").unwrap_or(0).saturating_mul(MILLICORES_PER_WEIGHT)
 }
 
-/// Resets the peak memory usage of a v1 cgroup.
-pub(super) fn reset_memory_peak(path: &Path) -> io::Result<()> {
-    Cgroup { path, v2: false }.controller(MemController::new).reset_max_usage().map_err(to_io_error)
-}
-
 /// The directory of a cgroup in one hierarchy.
 struct Cgroup<'a> {
     path: &'a Path,

@@ -60,7 +60,7 @@ pub(super) fn recover(host: &Host, running: &[(&Launch, LaunchSpec)]) {
             tracing::warn!(attempt = launch.name, error, "cannot reconnect a task to services");
         }
         used.extend(
-            spec.sandbox.as_ref().and_then(|sandbox| Some((launch.name.clone(), sandbox.network.clone()?))),
+            spec.sandbox.as_ref().and_then(|sandbox| Some((spec.slot.clone(), sandbox.network.clone()?))),
         );
     }
     if let Some(networks) = &host.isolation.networks {

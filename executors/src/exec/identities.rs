@@ -27,11 +27,11 @@ use berth_types::job_spec::CONNECTION_PREFIX;
 use berth_types::job_spec::template::Variable;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::Host;
 use crate::executor::{Kind, Launch, Program};
+use crate::images::TenantLimits;
 use crate::policy::{Identity, Policy};
 use crate::secrets::{SecretError, uses_secrets};
 
@@ -43,7 +43,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(20);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(3 * 60);
 /// Interval at which a waiting task looks for its tokens.
 const WAIT_INTERVAL: Duration = Duration::from_millis(200);
-/// The number of tasks that ask the servers for their connections at once.
+/// The number of a tenant's tasks that ask the servers for their connections at once.
 const LOOKUPS_MAX: usize = 8;
 /// The exit code of `berth-transfer` for a failure that is worth retrying; see sysexits.h(3head).
 const EX_UNAVAILABLE: i32 = 69;
@@ -139,7 +139,7 @@ impl Cache {
 pub(super) struct Identities {
     program: Option<PathBuf>,
     by_name: BTreeMap<String, (Identity, Arc<Mutex<Cache>>)>,
-    lookups: Semaphore,
+    lookups: TenantLimits,
 }
 
 impl std::fmt::Debug for Identities {
@@ -155,7 +155,7 @@ impl Identities {
         Identities {
             program,
             by_name: policy.identities.iter().map(entry).collect(),
-            lookups: Semaphore::new(LOOKUPS_MAX),
+            lookups: TenantLimits::default(),
         }
     }
 
@@ -199,8 +199,10 @@ impl Identities {
             executable: false,
             source: FileSource::SecretText(vec![Part::Secret(format!("{CONNECTION_PREFIX}{name}"))]),
         }));
-        let dir = launch.dir.join(WORK_DIR).join(CONNECTIONS_DIR).display().to_string();
+        let dir = spec.attempt_dir(&launch.dir).join(WORK_DIR).join(CONNECTIONS_DIR).display().to_string();
         spec.command.splice(..0, [program.display().to_string(), "--with-connections".to_owned(), dir]);
+        // The interpreter is no longer the first process.
+        spec.preloader = None;
         if let Some(sandbox) = &mut spec.sandbox {
             sandbox.read_only_paths.push(program.clone());
         }
@@ -382,7 +384,7 @@ pub(super) fn wait_for_tokens(host: &Arc<Host>, launch: &Launch) -> Option<BoxFu
 
 /// Asks the servers which identities a task's connections use. If they refuse, the launcher will report that.
 async fn look_up_grants(host: &Host, launch: &Launch) -> Vec<TokenGrant> {
-    let _permit = host.identities.lookups.acquire().await;
+    let _permit = host.identities.lookups.acquire(&launch.params.labels.tenant, "lookup", LOOKUPS_MAX).await;
     let attempt = launch.attempt;
     let values = loop {
         let secrets = host.config.secrets.clone();

@@ -45,7 +45,11 @@ impl Inspector for ExecInspector {
 
     fn usage(&self, attempt: AttemptRef<'_>) -> BoxFuture<'static, Option<LiveUsage>> {
         // This is safe to do synchronously, because reading cgroup files involves no disk I/O.
-        let usage = self.0.cgroups().map(|cgroups| cgroups.groups(attempt.name).live_usage());
+        let usage = self.0.cgroups().zip(self.0.slots.held_by(attempt.name)).map(|(cgroups, slot)| {
+            let mut live = cgroups.groups(&slot.name).live_usage();
+            live.usage.cpu_us = live.usage.cpu_us.saturating_sub(slot.earlier_cpu_us);
+            live
+        });
         Box::pin(std::future::ready(usage))
     }
 }

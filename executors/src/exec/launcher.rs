@@ -1,23 +1,20 @@
-//! Launches attempts: creates the cgroup, writes the launch spec and spawns the shim.
+//! Launches attempts: finds or creates a slot, writes the launch spec and passes it to the shim.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use berth_shim::cgroup::CgroupSet;
 use berth_shim::process::Pidfd;
 use berth_shim::record::{FailureSource, LAUNCH_SPEC_FILE, LaunchSpec, Record};
 use berth_shim::supervisor::fork_server::ForkedShim;
 use berth_types::reason::EndReason;
-use nix::poll::{PollFd, PollFlags, poll};
 
-use super::idle_shims::{ReusableShim, ReuseKey};
-use super::request::{LaunchQueue, QueuedLaunch, Request, Spawned, WatcherHandle};
+use super::request::{QueuedLaunch, Request, Spawned, WatcherHandle};
+use super::slots::{self, HeldSlot, IdleSlot, ReusableShim, SlotKey};
 use super::{Host, endpoint, python};
 use crate::cgroups::{self, CgroupLimits, Cgroups};
 use crate::container::ports;
@@ -30,13 +27,6 @@ pub(super) use container::install_init;
 
 mod container;
 mod launch_spec;
-
-/// Minimum memory limit, in bytes, for a task to reuse resources set up for an earlier task. In a reused
-/// sandbox, running out of memory during startup makes system calls fail instead of triggering an OOM kill,
-/// which would hide the cause.
-const MIN_MEMORY_FOR_REUSE: u64 = 4 << 20;
-/// Maximum wait for an array task to start before the launcher moves on to the next one.
-const START_STAGGER_MS: u16 = 30;
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -94,11 +84,6 @@ impl Error {
             | Error::Spawn(_) => FailureSource::Node,
         }
     }
-
-    /// Returns `true` if the attempt's cgroup was created before this error and may contain processes.
-    fn leaves_group(&self, host: &Host) -> bool {
-        host.cgroups().is_some() && matches!(self, Error::Write(_) | Error::Spawn(_))
-    }
 }
 
 /// A launcher thread.
@@ -114,12 +99,12 @@ impl Launcher {
     }
 
     /// Launches queued attempts until the executor is dropped.
-    pub(super) fn run(self, queue: &LaunchQueue) {
-        while let Some(QueuedLaunch { launch, image, stopped }) = queue.next() {
+    pub(super) fn run(self) {
+        while let Some(QueuedLaunch { launch, image, stopped }) = self.host.launches.next() {
             let attempt = launch.attempt;
             let command = if stopped.load(Ordering::Acquire) {
                 let reason = EndReason::Cancelled("stopped before it started".into());
-                Request::NotStarted { attempt, reason, fault: FailureSource::Task, leaves_group: false }
+                Request::NotStarted { attempt, reason, fault: FailureSource::Task }
             } else {
                 self.outcome(&launch, self.launch(&launch, image))
             };
@@ -137,35 +122,56 @@ impl Launcher {
                     exit::record_not_started(&launch.dir, &error.to_string(), error.failure_source());
                 }
                 let reason = EndReason::StartFailed(error.to_string().into());
-                let leaves_group = error.leaves_group(&self.host);
-                if !leaves_group {
-                    self.host.release_network(&launch.name);
-                    self.host.config.secrets.remove(Kind::Exec, &launch.name);
-                    if !matches!(error, Error::StartedBefore) {
-                        self.host.config.devices.release(attempt);
-                    }
-                }
-                Request::NotStarted { attempt, reason, fault: error.failure_source(), leaves_group }
+                Request::NotStarted { attempt, reason, fault: error.failure_source() }
             }
         }
     }
 
+    /// After an error, the watcher empties and ends the slot, because a shim may already have started the task.
     fn launch(&self, launch: &Launch, image: Option<UnpackedImage>) -> Result<Spawned, Error> {
-        let has_memory = launch.params.limits.memory_max.is_none_or(|bytes| bytes >= MIN_MEMORY_FOR_REUSE);
-        let key = ReuseKey::of(launch).filter(|_| has_memory);
-        let idle = key.as_ref().and_then(|key| self.host.idle_shims.take(key));
-        if let Some(networks) = &self.host.isolation.networks
-            && let Some((_, ReusableShim { network: Some(network), .. })) = &idle
-        {
-            networks.prefer(&launch.name, network);
-        }
-        let container =
-            image.as_ref().map(|image| ContainerPlan::new(&self.host.config, launch, image)).transpose()?;
-        let mut spec = self.build_spec(launch, container.as_ref())?;
         // An existing file means that the attempt was already started. The lock belongs to the open file
-        // description, which the shim inherits, so it is held until the shim exits.
+        // description, which the shim inherits, so it is held until the shim has finished the attempt.
         let mut file = create_spec_file(launch)?;
         file.lock().map_err(Error::LaunchSpec)?;
+
+        let key = SlotKey::of(launch);
+        let idle = self.acquire_slot(launch, key.as_ref());
+        let slot = idle.as_ref().map_or(&launch.name, |idle| &idle.name);
+        let mut spec = self.prepare(launch, slot, image)?;
+        if let Some(cgroups) = self.host.cgroups() {
+            add_cgroups(cgroups, launch, &mut spec)?;
+            self.host.slots.hold(&launch.name, HeldSlot::of(&spec));
+        }
+
+        spec.may_reuse_slot = key.is_some() && slots::can_reuse_slot(launch, &spec);
+        if !spec.may_reuse_slot {
+            spec.preloader = None;
+        }
+        file.write_all(&spec.encode()).map_err(Error::Write)?;
+        self.spawn(launch, file, key.filter(|_| spec.may_reuse_slot), idle).map_err(Error::Spawn)
+    }
+
+    /// Skips the idle slots in which the host's OOM killer has struck, because the next task would be blamed for that.
+    fn acquire_slot(&self, launch: &Launch, key: Option<&SlotKey>) -> Option<IdleSlot> {
+        loop {
+            let idle = self.host.slots.acquire(launch, key)?;
+            if self.host.groups_of(&launch.name).is_none_or(|groups| groups.oom_kills() == 0) {
+                return Some(idle);
+            }
+            self.host.slots.end(&launch.name);
+        }
+    }
+
+    /// Provides the task's network, devices and secrets, and returns its launch spec without the cgroups.
+    fn prepare(
+        &self,
+        launch: &Launch,
+        slot: &str,
+        image: Option<UnpackedImage>,
+    ) -> Result<LaunchSpec, Error> {
+        let container =
+            image.as_ref().map(|image| ContainerPlan::new(&self.host.config, launch, image)).transpose()?;
+        let mut spec = self.build_spec(launch, slot, container.as_ref())?;
         function::expect_result(launch, &spec.command).map_err(Error::Write)?;
         launch.reserve_host_ports(self.host.config.registry.as_deref()).map_err(Error::Refused)?;
         endpoint::attach(&self.host, launch, &mut spec).map_err(Error::Network)?;
@@ -182,59 +188,31 @@ impl Launcher {
         }
         spec.secrets = self.host.config.secrets.prepare(Kind::Exec, launch)?;
         self.host.identities.provide(launch, &mut spec).map_err(Error::Refused)?;
-        if let Some(cgroups) = self.host.cgroups() {
-            if let Some(preload) = &mut spec.preload
-                && cgroups.mode() != cgroups::Mode::V1
-            {
-                preload.parking = cgroups.parking()?;
-            }
-            let slot = idle.as_ref().and_then(|(_, shim)| shim.slot.as_deref());
-            spec.cgroups = provide_cgroups(cgroups, launch, key.as_ref(), slot)?;
-            spec.earlier_cpu_us = slot.map_or(0, |_| spec.cgroups.cpu_us());
-            spec.shim_cgroups = cgroups.shim_groups();
-        }
-        // If writing the spec or spawning the shim fails, the watcher empties the cgroup before reporting the
-        // result, because a shim that was spawned and then killed may already have started the task.
-        file.write_all(&spec.encode()).map_err(Error::Write)?;
-        let key = key.filter(|_| spec.warm_sandbox_obstacle().is_none());
-        let spawned = self.spawn(launch, &spec, file, key, idle).map_err(Error::Spawn)?;
-        if spawned.reusable.is_some() {
-            // Stagger the starts of array tasks so that they can reuse shims. If they all started together,
-            // each would need its own shim, and they would all finish together.
-            let _ = poll(&mut [PollFd::new(spawned.status.as_fd(), PollFlags::POLLIN)], START_STAGGER_MS);
-        }
-        Ok(spawned)
+        Ok(spec)
     }
 
     /// Spawns the shim. This process runs no code between fork and exec, so spawning is fast regardless of
     /// the agent's memory size. The shim gets an empty environment; the task's environment is in the launch
-    /// spec. If `key` is set, the task can go to the `idle` shim, and its shim may be reused for further tasks.
+    /// spec. The `idle` shim takes the task if it is still alive. If `key` is set, a new shim may take further tasks.
     fn spawn(
         &self,
         launch: &Launch,
-        spec: &LaunchSpec,
         file: File,
-        key: Option<ReuseKey>,
-        mut idle: Option<(Pidfd, ReusableShim)>,
+        key: Option<SlotKey>,
+        idle: Option<IdleSlot>,
     ) -> io::Result<Spawned> {
         let (status_reader, status_writer) = io::pipe()?;
         if let Some(fork_server) = &self.host.fork_server {
             let dir = std::path::absolute(&launch.dir)?;
-            let network =
-                spec.preload.as_ref().and(spec.sandbox.as_ref()).and_then(|sandbox| sandbox.network.clone());
-            while let Some((shim, reusable)) =
-                key.as_ref().and_then(|key| idle.take().or_else(|| self.host.idle_shims.take(key)))
+            if let Some(IdleSlot { shim, reusable, .. }) = idle
+                && reusable.channel.send_attempt(&dir, &file, &status_writer)
             {
-                if reusable.channel.send_attempt(&dir, &file, &status_writer) {
-                    let reusable = Some(ReusableShim { network, ..reusable });
-                    return Ok(Spawned { pid: None, shim, status: status_reader, reusable });
-                }
+                return Ok(Spawned { pid: None, shim, status: status_reader, reusable: Some(reusable) });
             }
             if let Some(ForkedShim { shim, channel }) =
                 fork_server.spawn_shim(&dir, &file, &status_writer, key.is_some())?
             {
-                let reusable =
-                    key.zip(channel).map(|(key, channel)| ReusableShim { key, network, slot: None, channel });
+                let reusable = key.zip(channel).map(|(key, channel)| ReusableShim { key, channel });
                 return Ok(Spawned { pid: None, shim, status: status_reader, reusable });
             }
         }
@@ -273,23 +251,19 @@ fn create_spec_file(launch: &Launch) -> Result<File, Error> {
     }
 }
 
-/// Creates or reuses the cgroups of an attempt. `slot` is that of the idle shim which will run it.
-fn provide_cgroups(
-    cgroups: &Cgroups,
-    launch: &Launch,
-    key: Option<&ReuseKey>,
-    slot: Option<&str>,
-) -> Result<CgroupSet, cgroups::Error> {
+/// Adds the cgroups of the spec's slot, and creates them for its first attempt.
+fn add_cgroups(cgroups: &Cgroups, launch: &Launch, spec: &mut LaunchSpec) -> Result<(), cgroups::Error> {
+    spec.shim_cgroups = cgroups.shim_groups();
+    if spec.slot != launch.name {
+        spec.cgroups = cgroups.groups(&spec.slot);
+        spec.earlier_cpu_us = spec.cgroups.cpu_us();
+        return Ok(());
+    }
+
     let limits = limits(&launch.params.limits);
-    let tenant = &launch.params.labels.tenant;
-    if launch.params.runtime.share_sandbox && cgroups.mode() != cgroups::Mode::V1 {
-        return cgroups.acquire_slot(&launch.name, tenant, &limits, slot);
-    }
-    cgroups.assign_tenant(&launch.name, tenant, &limits)?;
-    match key {
-        Some(ReuseKey::Array(array)) => cgroups.create_for(array.clone(), &launch.name, &limits),
-        Some(ReuseKey::Preload { .. }) | None => cgroups.create(&launch.name, &limits),
-    }
+    cgroups.assign_tenant(&spec.slot, &launch.params.labels.tenant, &limits)?;
+    spec.cgroups = cgroups.create(&spec.slot, &limits)?;
+    Ok(())
 }
 
 fn limits(limits: &executor::Limits) -> CgroupLimits {

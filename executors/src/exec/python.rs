@@ -13,24 +13,18 @@ use std::sync::OnceLock;
 
 use berth_shim::DEFAULT_PATH;
 use berth_shim::launch::is_proxy;
-use berth_shim::record::{BuildSpec, FailureSource, FileSource, FileSpec, LaunchSpec, Part, PreloadSpec};
+use berth_shim::record::{BuildSpec, FailureSource, FileSource, FileSpec, LaunchSpec, Part};
 use berth_shim::venv::{BUILD_DIR, BUILDER_DIR, ERROR_FILE, VENV_DIR, VENV_IN_SANDBOX};
 use berth_types::blob::Digest;
 use berth_types::job_spec::upload::UPLOAD_DIR;
 use berth_types::job_spec::{Python, PythonEntry};
-use berth_types::name::RESERVED_ENV_PREFIX;
 use serde::Serialize;
 
 use crate::executor::Launch;
 
 pub(super) const INTERPRETER: &str = "python3";
 const BUILDER: &str = include_str!("python/build.py");
-const COMPILER: &str = include_str!("python/compile.py");
 const PRELOADER: &str = include_str!("python/preload.py");
-/// The smallest memory limit, in bytes, with which a task may have to compile its project.
-const COMPILER_MEMORY_MIN: u64 = 64 << 20;
-/// A file next to an upload's directory, which exists once a Python task has used the upload.
-const USED_MARKER: &str = "used";
 /// The module with which clients resolve dependencies. The builder needs it to install them, and for specs without pins.
 const DEPENDENCIES: &str = include_str!("../../../sdk/python/src/berth/_dependencies.py");
 /// The first line of a script's inline metadata (PEP 723).
@@ -235,46 +229,7 @@ impl PythonTasks {
             prepend_path(spec, "PYTHONPATH", format!("{0}:{0}/src", root.display()));
         }
         self.add_environment(launch, python, upload, spec)?;
-        // Bytecode that appears in the middle of a run would replace the preloader's sandbox.
-        if python.preload.is_empty() {
-            self.add_bytecode(launch, spec)?;
-        }
-        Ok(())
-    }
-
-    /// Adds the compiled modules of the project, unless this is the first task to use it (`docs/adr/0155`).
-    fn add_bytecode(&self, launch: &Launch, spec: &mut LaunchSpec) -> Result<(), Error> {
-        let (Some(sandbox), Some(project)) = (&mut spec.sandbox, &spec.project) else { return Ok(()) };
-        let has_memory = launch.params.limits.memory_max.is_none_or(|bytes| bytes >= COMPILER_MEMORY_MIN);
-        if File::create_new(project.with_file_name(USED_MARKER)).is_ok() || !has_memory {
-            return Ok(());
-        }
-        let search_path = spec.environment.iter().find(|(name, _)| name == "PATH");
-        // The files are not synced, so they are valid only until the host restarts.
-        let inputs =
-            (&launch.params.upload, launch.params.tenant_user, &sandbox.venv, search_path, &spec.boot_id);
-        let entry = self.cache_entry(launch, &inputs)?;
-        let output = launch.dir.join(BUILD_DIR).display().to_string();
-        sandbox.bytecode = Some(entry.join(VENV_DIR));
-        spec.bytecode = Some(BuildSpec {
-            entry,
-            command: [
-                spec.command[0].as_str(),
-                "-I",
-                "-S",
-                "-Wignore",
-                "-c",
-                COMPILER,
-                UPLOAD_DIR,
-                output.as_str(),
-            ]
-            .map(str::to_owned)
-            .into(),
-            variables: Vec::from_iter(
-                search_path.map(|(name, value)| (name.clone(), vec![Part::Text(value.clone())])),
-            ),
-            read_only_paths: Vec::new(),
-        });
+        spec.preloader = preloader_arguments(python, &spec.command[0], &spec.work_dir(&launch.dir));
         Ok(())
     }
 
@@ -297,7 +252,14 @@ impl PythonTasks {
             (None, Some(_)) => spec.work_dir(&launch.dir.join(BUILDER_DIR)),
             (None, None) => dir.to_owned(),
         });
-        let venv = self.venv(launch, &source, self.variables(python, spec), builder_root)?;
+        let builder_dir = launch.dir.join(BUILDER_DIR);
+        let venv = self.venv(
+            launch,
+            &source,
+            self.variables(python, spec),
+            builder_root,
+            spec.attempt_dir(&builder_dir),
+        )?;
         let mut dir = venv.entry.join(VENV_DIR);
         if let Some(sandbox) = &mut spec.sandbox {
             sandbox.venv = Some(std::mem::replace(&mut dir, VENV_IN_SANDBOX.into()));
@@ -315,6 +277,7 @@ impl PythonTasks {
         source: &Source<'_>,
         variables: Variables,
         root: Option<PathBuf>,
+        builder_dir: &Path,
     ) -> Result<BuildSpec, Error> {
         let config = &self.config;
         let uv = self.uv().ok_or(Error::NoUv)?;
@@ -340,8 +303,8 @@ impl PythonTasks {
             interpreters: self.interpreters(),
             tenant_user: launch.params.tenant_user,
         };
-        let output = launch.dir.join(BUILD_DIR);
-        let error_file = launch.dir.join(ERROR_FILE);
+        let output = builder_dir.join(BUILD_DIR);
+        let error_file = builder_dir.join(ERROR_FILE);
         let request = serde_json::to_string(&Request {
             plan: &plan,
             uv,
@@ -403,37 +366,17 @@ impl PythonTasks {
     }
 }
 
-/// Describes the preloader of a prepared task, if it has one. The launcher adds its cgroups.
-pub(super) fn preload_spec(
-    launch: &Launch,
-    python: &Python,
-    task: &LaunchSpec,
-    secrets_root: PathBuf,
-) -> Option<PreloadSpec> {
+/// Returns the command line of a task's preloader, if it has one.
+fn preloader_arguments(python: &Python, interpreter: &str, work_dir: &Path) -> Option<Vec<String>> {
     if python.preload.is_empty() {
         return None;
     }
     let script_dir = match &python.entry {
-        PythonEntry::Script(path) => Path::new(UPLOAD_DIR).join(path).with_file_name(""),
-        PythonEntry::Module(_) | PythonEntry::Code(_) => UPLOAD_DIR.into(),
+        PythonEntry::Script(path) => work_dir.join(path).parent()?.display().to_string(),
+        PythonEntry::Module(_) | PythonEntry::Code(_) => work_dir.display().to_string(),
     };
-    let script_dir = script_dir.display().to_string();
-    let command = [task.command[0].as_str(), "-u", "-c", PRELOADER, script_dir.trim_end_matches('/')]
-        .map(str::to_owned);
-    // Parameters are the same for a whole run, and the SDK reads them when it is imported.
-    let is_shared =
-        |name: &str| name.strip_prefix(RESERVED_ENV_PREFIX).is_none_or(|rest| rest.starts_with("PARAM_"));
-    let environment = task.environment.iter().filter(|(name, _)| is_shared(name)).map(|(name, value)| {
-        // By default, `HOME` is in the attempt's directory.
-        let is_private = Path::new(value).starts_with(&launch.dir);
-        (name.clone(), if is_private { "/tmp".to_owned() } else { value.clone() })
-    });
-    Some(PreloadSpec {
-        command: command.into_iter().chain(python.preload.iter().cloned()).collect(),
-        environment: environment.collect(),
-        secrets_root,
-        parking: Vec::new(),
-    })
+    let start = [interpreter, "-u", "-c", PRELOADER, &script_dir].map(str::to_owned);
+    Some(start.into_iter().chain(python.preload.iter().cloned()).collect())
 }
 
 fn find_program(name: &str, dirs: impl Iterator<Item = PathBuf>) -> Option<PathBuf> {

@@ -2,7 +2,6 @@
 //!
 //! | state on disk and in the kernel | outcome |
 //! |---|---|
-//! | `share_sandbox`, earlier boot | node_lost, because nothing was synced |
 //! | no `order.rec`, this boot | never started; not counted as a failure |
 //! | no `order.rec`, earlier boot | unknown |
 //! | `exit.rec` | finished as recorded, unless it reports leftover processes and the lock is held |
@@ -12,7 +11,7 @@
 //! | lock free, `run.rec` | cgroup is killed; failed(signal 9), because a task dies with its shim |
 //! | lock free, no `run.rec` | never started; not counted as a failure |
 //!
-//! A finished attempt is reported as running until its cgroup is empty.
+//! A finished attempt is reported as running until its slot is empty, unless another attempt holds that by now.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -27,6 +26,7 @@ use berth_shim::supervisor::control::Client;
 use berth_types::time::Timestamp;
 
 use super::request::{Request, WatcherHandle};
+use super::slots::HeldSlot;
 use super::straggler::Straggler;
 use super::{Host, endpoint, lost};
 use crate::executor::{AttemptResult, Launch, Recovered, exit};
@@ -128,12 +128,18 @@ fn reclaim_resources(host: &Host, known: &[Launch]) {
         .filter_map(|launch| Some((launch, lost::read(&launch.dir, LAUNCH_SPEC_FILE)?)))
         .collect();
     endpoint::recover(host, &running);
-    for (_, spec) in &running {
+    for (launch, spec) in &running {
         host.add_container(spec, None);
+        host.slots.hold(&launch.name, HeldSlot::of(spec));
     }
-    if let Some(cgroups) = host.cgroups() {
-        for (launch, spec) in &running {
-            cgroups.adopt_slot(&launch.name, &spec.cgroups);
+
+    // Each of the other slots ends with one of its attempts.
+    let mut taken = host.slots.names();
+    for launch in known.iter().filter(|launch| host.slots.held_by(&launch.name).is_none()) {
+        let spec = lost::read::<LaunchSpec>(&launch.dir, LAUNCH_SPEC_FILE);
+        let slot = spec.as_ref().map_or_else(|| HeldSlot::named(&launch.name), HeldSlot::of);
+        if taken.insert(slot.name.clone()) {
+            host.slots.hold(&launch.name, slot);
         }
     }
 }
@@ -146,9 +152,9 @@ fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> Option<
     let end = match shim_state(dir) {
         ShimState::NotLaunched if launch.boot_id == host.boot_id => exit::never_launched(),
         // The outcome is unknown, because a power loss may have discarded the launch spec.
-        ShimState::NotLaunched => return Some(None),
-        _ if launch.params.runtime.share_sandbox && launch.boot_id != host.boot_id => {
-            lost::from_earlier_boot(dir)
+        ShimState::NotLaunched => {
+            host.end_slot(&launch.name);
+            return Some(None);
         }
         ShimState::Unknown => return None,
         ShimState::Running { shim, started } => {
@@ -175,13 +181,13 @@ fn recover_one(host: &Host, watcher: &WatcherHandle, launch: &Launch) -> Option<
 fn finished(host: &Host, watcher: &WatcherHandle, launch: &Launch, end: AttemptResult) -> Recovered {
     let attempt = launch.attempt;
     let name = launch.name.clone();
-    let groups = host.cgroups().map(|cgroups| cgroups.groups(&name));
+    let groups = host.groups_of(&name);
     if groups.is_some_and(|groups| groups.is_populated().unwrap_or(true)) {
         let started = end.started.unwrap_or(end.finished);
         watcher.send(Request::AdoptStraggler(Box::new(Straggler::new(attempt, name, Some(started), end))));
         return Recovered::Running { attempt, started, ports: Vec::new() };
     }
-    watcher.send(Request::Remove { name });
+    watcher.send(Request::EndSlot { attempt_name: name });
     Recovered::Ended { attempt, end }
 }
 

@@ -1,11 +1,10 @@
-//! Messages between the threads of the exec executor: the launch queue, and requests to the watcher.
+//! Messages between the threads of the exec executor: queued launches, and requests to the watcher.
 
-use std::collections::VecDeque;
 use std::io::PipeReader;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::SyncSender;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use berth_shim::process::Pidfd;
 use berth_shim::record::FailureSource;
@@ -14,7 +13,7 @@ use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 use nix::sys::eventfd::EventFd;
 
-use super::idle_shims::ReusableShim;
+use super::slots::ReusableShim;
 use super::straggler::Straggler;
 use crate::executor::Launch;
 use crate::images::store::UnpackedImage;
@@ -46,9 +45,8 @@ pub(super) enum Request {
     Expect { attempt: AttemptHandle, name: String, dir: PathBuf, stopped: Arc<AtomicBool> },
     /// The attempt's shim was spawned.
     Spawned { attempt: AttemptHandle, spawned: Spawned },
-    /// The launch failed. If `leaves_group` is set, the attempt's cgroup was created and may contain
-    /// processes.
-    NotStarted { attempt: AttemptHandle, reason: EndReason, fault: FailureSource, leaves_group: bool },
+    /// The launch failed. If the attempt holds a slot, that may contain processes.
+    NotStarted { attempt: AttemptHandle, reason: EndReason, fault: FailureSource },
     /// Rejects a second start of a known attempt.
     RejectDuplicate { attempt: AttemptHandle },
     /// Recovery found the attempt running under its shim.
@@ -59,8 +57,8 @@ pub(super) enum Request {
     AdoptStraggler(Box<Straggler>),
     /// Stops an attempt, killing it after the grace period.
     Stop { attempt: AttemptHandle, grace: Millis },
-    /// Removes an attempt's cgroup.
-    Remove { name: String },
+    /// Recovery found a finished attempt whose slot, if it holds one, is empty.
+    EndSlot { attempt_name: String },
 }
 
 /// Sends requests to the watcher, which exits when the last handle is dropped.
@@ -98,47 +96,5 @@ impl Drop for WatcherHandle {
     fn drop(&mut self) {
         self.requests = None;
         let _ = self.wake.write(1);
-    }
-}
-
-/// A launch queue whose `push` never blocks, so that a burst of starts cannot delay a stop. Its length is
-/// bounded by the number of unstarted attempts assigned to this node.
-#[derive(Debug, Default)]
-pub(super) struct LaunchQueue {
-    state: Mutex<QueueState>,
-    changed: Condvar,
-}
-
-#[derive(Debug, Default)]
-struct QueueState {
-    launches: VecDeque<QueuedLaunch>,
-    closed: bool,
-}
-
-impl LaunchQueue {
-    pub(super) fn push(&self, work: QueuedLaunch) {
-        self.lock().launches.push_back(work);
-        self.changed.notify_one();
-    }
-
-    /// Blocks until a launch is available. Returns `None` once the queue is closed.
-    pub(super) fn next(&self) -> Option<QueuedLaunch> {
-        let idle = |state: &mut QueueState| !state.closed && state.launches.is_empty();
-        let waited = self.changed.wait_while(self.lock(), idle);
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner);
-        if state.closed { None } else { state.launches.pop_front() }
-    }
-
-    /// Closes the queue and drops pending launches, none of which has started.
-    pub(super) fn close(&self) {
-        let mut state = self.lock();
-        state.closed = true;
-        state.launches.clear();
-        self.changed.notify_all();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, QueueState> {
-        // Ignore poisoning, because a panic cannot leave the queue inconsistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

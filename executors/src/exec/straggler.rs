@@ -98,7 +98,7 @@ impl Stragglers {
     /// Starts tracking a finished attempt if it still has processes. Otherwise returns it to the caller.
     /// Without cgroups, leftover processes cannot be detected, so the attempt is always returned.
     pub(super) fn admit(&mut self, host: &Host, mut straggler: Straggler) -> Option<Straggler> {
-        let groups = host.cgroups().map(|cgroups| cgroups.groups(&straggler.name));
+        let groups = host.groups_of(&straggler.name);
         if groups.is_some_and(|groups| straggler.has_processes(&groups, Instant::now())) {
             self.0.push(straggler);
             return None;
@@ -108,10 +108,11 @@ impl Stragglers {
 
     /// Removes and returns the attempts that have no processes left.
     pub(super) fn take_finished(&mut self, host: &Host, now: Instant) -> Vec<Straggler> {
-        let Some(cgroups) = host.cgroups() else { return std::mem::take(&mut self.0) };
         let gone = self
             .0
-            .extract_if(.., |straggler| !straggler.has_processes(&cgroups.groups(&straggler.name), now))
+            .extract_if(.., |straggler| {
+                host.groups_of(&straggler.name).is_none_or(|groups| !straggler.has_processes(&groups, now))
+            })
             .collect();
         let stuck = self.0.iter().filter(|straggler| straggler.stuck).count();
         host.stuck.0.store(stuck, Ordering::Relaxed);

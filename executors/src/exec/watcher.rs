@@ -1,7 +1,7 @@
 //! The watcher thread: an epoll loop that monitors all shims, owns the state of their attempts and sends
 //! every event.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
@@ -17,11 +17,10 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-use super::idle_shims::ReusableShim;
 use super::request::{Request, Spawned, WatcherHandle};
+use super::slots::ReusableShim;
 use super::straggler::{Straggler, Stragglers};
 use super::{Host, lost, recovery};
-use crate::cgroups::Cgroups;
 use crate::executor::{Event, EventSink, Kind, exit};
 use attempt::{Phase, ShimStatus, WatchedAttempt};
 
@@ -55,10 +54,6 @@ pub(super) struct Watcher {
     attempts: HashMap<AttemptHandle, WatchedAttempt>,
     /// Finished attempts that still have processes.
     stragglers: Stragglers,
-    /// Cgroups whose removal failed because they were busy.
-    lingering: Vec<String>,
-    /// Finished attempts whose cgroup is already gone, tracked until their `Remove` request arrives.
-    cleared: HashSet<String>,
     /// Shims of finished attempts that have not been reaped yet.
     unreaped: Vec<i32>,
     /// Set if some attempts may need polling.
@@ -88,8 +83,6 @@ impl Watcher {
             next_token: WAKE + 1,
             attempts: HashMap::new(),
             stragglers: Stragglers::default(),
-            lingering: Vec::new(),
-            cleared: HashSet::new(),
             unreaped: Vec::new(),
             polling: false,
         };
@@ -156,9 +149,10 @@ impl Watcher {
                     watched.phase = if is_watched { supervised } else { Phase::Polled };
                 }
             }
-            Request::NotStarted { attempt, reason, fault, leaves_group } => {
+            Request::NotStarted { attempt, reason, fault } => {
                 let end = exit::not_started(reason, fault);
-                return match self.attempts.remove(&attempt).filter(|_| leaves_group) {
+                let holds_slot = |watched: &WatchedAttempt| self.host.slots.held_by(&watched.name).is_some();
+                return match self.attempts.remove(&attempt).filter(holds_slot) {
                     Some(watched) => self.finish(Straggler::new(attempt, watched.name, None, end)),
                     None => self.emit(Event::Ended { attempt, end }),
                 };
@@ -188,8 +182,7 @@ impl Watcher {
                     self.polling = true;
                 }
             }
-            Request::Remove { name } if self.cleared.remove(&name) => {}
-            Request::Remove { name } => _ = self.remove_cgroup(&name),
+            Request::EndSlot { attempt_name } => self.host.end_slot(&attempt_name),
         }
         Ok(())
     }
@@ -238,10 +231,9 @@ impl Watcher {
             Phase::Supervised { .. } | Phase::Queued { .. } | Phase::Polled => self.polling = true,
         }
         self.attempts.insert(attempt, watched);
-        is_free
-            .then(|| self.read_end(attempt))
-            .flatten()
-            .map_or(Ok(()), |straggler| self.report_end(straggler, idle))
+
+        let Some(straggler) = is_free.then(|| self.read_end(attempt)).flatten() else { return Ok(()) };
+        if idle.is_some() { self.report_end(straggler, idle) } else { self.finish(straggler) }
     }
 
     /// Handles the exit of a shim.
@@ -292,7 +284,7 @@ impl Watcher {
         self.unreaped.retain(is_alive);
     }
 
-    /// Releases an attempt's resources, including its shim if that is `idle`, and reports its result.
+    /// Releases an attempt's resources, and reports its result. Its slot ends unless its shim is `idle`.
     fn report_end(
         &mut self,
         straggler: Straggler,
@@ -301,19 +293,14 @@ impl Watcher {
         let Straggler { attempt, name, reported_start, end, .. } = straggler;
         self.host.config.devices.release(attempt);
         self.host.config.secrets.remove(Kind::Exec, &name);
-        let slot =
-            idle.as_ref().and(self.host.cgroups()).and_then(|cgroups| cgroups.release_slot(&name, &end));
-        let is_recycled =
-            slot.is_some() || self.host.cgroups().is_some_and(|cgroups| cgroups.recycle(&name, &end));
-        if is_recycled {
-            self.host.release_network(&name);
+        if let Some(registry) = &self.host.config.registry {
+            registry.detach(&name);
         }
-        if is_recycled || self.remove_cgroup(&name) {
-            self.cleared.insert(name);
+        match idle {
+            Some((shim, reusable)) => self.host.slots.make_idle(&name, shim, reusable),
+            None => self.host.end_slot(&name),
         }
-        if let Some((shim, reusable)) = idle {
-            self.host.idle_shims.add(shim, ReusableShim { slot, ..reusable });
-        }
+
         // A short task can end before its start was reported.
         if let (None, Some(at)) = (reported_start, end.started) {
             self.emit(Event::Started { attempt, at, ports: self.host.published_ports(attempt) })?;
@@ -322,6 +309,8 @@ impl Watcher {
     }
 
     fn emit(&self, event: Event) -> Result<(), SinkClosed> {
+        let (Event::Started { attempt, .. } | Event::Ended { attempt, .. }) = &event;
+        self.host.launches.finish_start(*attempt);
         self.sink.send(event).map_err(|_| SinkClosed)
     }
 
@@ -342,38 +331,29 @@ impl Watcher {
         }
     }
 
-    /// Tries to remove an attempt's cgroup. Returns `true` if the cgroup no longer exists.
-    fn remove_cgroup(&mut self, name: &str) -> bool {
-        let removed = self.host.cgroups().map_or(Ok(true), |cgroups| cgroups.remove(name));
-        match &removed {
-            Ok(true) => self.host.release_network(name),
-            Ok(false) => self.lingering.push(name.to_owned()),
-            Err(error) => tracing::error!(name, %error, "cannot remove cgroup"),
-        }
-        matches!(removed, Ok(true))
-    }
-
     /// Returns `true` if anything needs polling.
     fn needs_poll(&self) -> bool {
-        let idle = self.lingering.is_empty() && self.stragglers.is_empty() && self.unreaped.is_empty();
-        let has_spares = self.host.cgroups().is_some_and(Cgroups::has_spares);
-        self.polling || !idle || has_spares || !self.host.idle_shims.is_empty()
+        self.polling
+            || !self.stragglers.is_empty()
+            || !self.unreaped.is_empty()
+            || self.host.slots.has_unused()
     }
 
     /// Polls the state that has no file descriptor to wait on.
     fn poll(&mut self) -> Result<(), SinkClosed> {
-        for name in std::mem::take(&mut self.lingering) {
-            self.remove_cgroup(&name);
-        }
         self.reap_children();
         let now = Instant::now();
-        self.host.idle_shims.expire(now);
-        self.host.cgroups().inspect(|cgroups| cgroups.remove_old_spares(now));
+        self.host.slots.expire(now);
+        self.host.remove_ended_slots();
         for straggler in self.stragglers.take_finished(&self.host, now) {
             self.report_end(straggler, None)?;
         }
-        for watched in self.attempts.values_mut() {
-            let groups = self.host.cgroups().map(|cgroups| cgroups.groups(&watched.name));
+        if !self.polling {
+            return Ok(());
+        }
+
+        for watched in self.attempts.values_mut().filter(|watched| watched.needs_poll()) {
+            let groups = self.host.groups_of(&watched.name);
             watched.forward_stop();
             watched.escalate(groups, now);
         }

@@ -1,7 +1,8 @@
-//! Named network namespaces. Each is a bind mount in `/run/netns`, where ip-netns(8) finds it too.
+//! Named network namespaces. Each is a bind mount or a symbolic link in `/run/netns`, where ip-netns(8) finds it too.
 
 use std::fs::{self, DirBuilder, File};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 use std::{io, thread};
 
@@ -21,7 +22,24 @@ pub(super) fn names() -> impl Iterator<Item = String> {
     entries.filter_map(|entry| entry.file_name().into_string().ok())
 }
 
-/// Creates an empty namespace and returns its path.
+/// Creates an empty namespace without a mount, which every new sandbox would have to copy.
+///
+/// Its name is a link to the returned descriptor. Once that is closed, the link can lead anywhere, so [`delete`] it first.
+pub(super) fn create_linked(name: &str) -> Result<File, String> {
+    let created = on_new_thread(|| {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        let descriptor = File::open("/proc/thread-self/ns/net")?;
+
+        // `/proc` can belong to another PID namespace, in which this process has another ID.
+        let target = fs::canonicalize("/proc/self/fd")?.join(descriptor.as_raw_fd().to_string());
+        create_directory()?;
+        symlink(target, path(name))?;
+        Ok(descriptor)
+    });
+    created.map_err(|error| format!("cannot create the network namespace {name}: {error}"))
+}
+
+/// Creates and mounts an empty namespace, and returns its path.
 pub(super) fn create(name: &str) -> Result<PathBuf, String> {
     let created = on_new_thread(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
@@ -46,10 +64,14 @@ fn bind(source: &str, name: &str) -> io::Result<PathBuf> {
     Ok(path)
 }
 
+fn create_directory() -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o755).create(DIRECTORY)
+}
+
 /// Makes the directory a shared mount point. Otherwise `ip netns add` would do so later, and hide the existing mounts
 /// under copies, after which their files could not be removed.
 fn prepare_directory() -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o755).create(DIRECTORY)?;
+    create_directory()?;
     let share = || mount(NONE, DIRECTORY, NONE, MsFlags::MS_SHARED | MsFlags::MS_REC, NONE);
     if share().is_ok() {
         return Ok(());
@@ -72,7 +94,7 @@ pub(super) fn delete(names: &[String]) {
     for name in names {
         let path = path(name);
         // A crash can leave a file without a mount. If a mount remains, removing the file fails.
-        let _ = umount2(&path, MntFlags::MNT_DETACH);
+        let _ = umount2(&path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
         if let Err(error) = fs::remove_file(&path)
             && error.kind() != io::ErrorKind::NotFound
         {

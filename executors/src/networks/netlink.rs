@@ -20,7 +20,7 @@ use nix::libc;
 use nix::net::if_::if_nametoindex;
 
 // `libc` lacks these constants, or gives them a wider type than netlink does.
-const AF_INET: u8 = 2;
+pub(super) const AF_INET: u8 = 2;
 const IPPROTO_TCP: u8 = 6;
 const IN6_ADDR_GEN_MODE_NONE: u8 = 1;
 const VETH_INFO_PEER: u16 = 1;
@@ -219,7 +219,7 @@ fn send(request: &impl NetlinkRequest, operation: &str) -> io::Result<()> {
 }
 
 /// Names the failed operation, and adds the kernel's explanation if it gave one.
-fn explain(error: &ReplyError, operation: &str) -> io::Error {
+pub(super) fn explain(error: &ReplyError, operation: &str) -> io::Error {
     let cause = error.as_io_error();
     let detail = error.ext_ack().and_then(|attributes| attributes.get_msg().ok());
     let detail = detail.map(|text| format!(": {}", text.to_string_lossy())).unwrap_or_default();

@@ -19,7 +19,9 @@ use ipnet::Ipv4Net;
 
 use super::namespaces::{self, delete, inside, names};
 use super::netlink::Link;
-use super::{address, address_of, connect, free_numbers, lock, number_of, prefix, run_tool, set_up};
+use super::{
+    NO_ADDRESSES, address, address_of, allocate_numbers, connect, lock, number_of, prefix, run_tool, set_up,
+};
 
 /// A container's interface for traffic to and from services.
 const CONTAINER_DEVICE: &str = "berth0";
@@ -47,10 +49,11 @@ impl Probe {
         remove_probe(owner);
         let prefix = prefix(owner);
         let _guard = lock()?;
-        let number = free_numbers().next().ok_or("no free IP addresses for task networks")?;
+        let number = allocate_numbers(1).pop().ok_or(NO_ADDRESSES)?;
         let name = format!("{prefix}{PROBE}{number}");
-        set_up(&prefix, number, &name)?;
-        Ok(Probe(namespaces::path(&name)))
+        let namespace = namespaces::create(&name)?;
+        set_up(&prefix, number, &namespace)?;
+        Ok(Probe(namespace))
     }
 
     /// Connects to a virtual IP address, and waits for the proxy to answer. It resets the connection of a caller that it
@@ -108,7 +111,7 @@ pub fn link_container(
         return Ok(address(number));
     }
     let _guard = lock()?;
-    let number = free_numbers().next().ok_or("no free IP addresses for task networks")?;
+    let number = allocate_numbers(1).pop().ok_or(NO_ADDRESSES)?;
     let name = format!("{prefix}{}-{number}", attempt.0);
     let link = || {
         let namespace = namespaces::attach(&name, init.pid)?;

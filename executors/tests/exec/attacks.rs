@@ -1,13 +1,14 @@
 //! Tests that try to escape from a task's sandbox.
 
 use std::fs;
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use berth_executors::exec::IsolationChoice::Best;
 use berth_executors::executor::{Executor, Health, Launch};
@@ -49,15 +50,12 @@ fn script(fixture: &ExecFixture, user: u32, script: &str) -> Launch {
 
 /// Runs a script as `user` and returns its stdout.
 fn run(fixture: &ExecFixture, agent: &mut Agent, user: u32, text: &str) -> String {
-    if crate::fixture::SHARED.get() {
-        // The script inherits the cgroup and mounts of this task.
-        agent.run_to_completion(&script(fixture, user, "sleep 0.1"));
+    if crate::fixture::REUSED.get() {
+        // The script follows this task in its slot.
+        agent.run_to_completion(&script(fixture, user, "true"));
     }
-    // Check that the task runs in the expected kind of sandbox. `$PPID` is 0 only in a warm (reusable)
-    // sandbox, where the task's parent is outside its PID namespace.
-    let is_warm = crate::fixture::IN_ARRAY.get() && nix::unistd::Uid::effective().is_root();
     // A preloader follows the init, as PID 2.
-    let parent = if crate::fixture::FORKED.get() { 2 } else { u8::from(!is_warm) };
+    let parent = if crate::fixture::FORKED.get() { 2 } else { 1 };
     let launch = script(fixture, user, &format!("test $PPID = {parent} || exit 99; {text}"));
     let end = agent.run_to_completion(&launch);
     let errors = String::from_utf8(fixture.read_log(&launch, Stream::Stderr)).unwrap();
@@ -66,16 +64,9 @@ fn run(fixture: &ExecFixture, agent: &mut Agent, user: u32, text: &str) -> Strin
 }
 
 #[test]
-fn array_tasks_are_isolated_like_other_tasks() {
-    crate::fixture::IN_ARRAY.set(true);
+fn tasks_in_a_reused_slot_are_isolated_like_other_tasks() {
+    crate::fixture::REUSED.set(true);
     check_isolation();
-}
-
-#[test]
-fn tasks_in_a_shared_sandbox_are_isolated_like_other_tasks() {
-    crate::fixture::SHARED.set(true);
-    array_tasks_are_isolated_like_other_tasks();
-    agent_data_is_hidden_from_array_tasks_in_any_location();
     clone_parent_sibling_does_not_keep_shim_alive();
 }
 
@@ -98,28 +89,21 @@ fn check_isolation() {
 }
 
 #[test]
-fn agent_data_is_hidden_from_array_tasks_in_any_location() {
-    crate::fixture::IN_ARRAY.set(true);
+fn agent_data_is_hidden_in_any_location() {
     for parent in ["/opt", "/var/tmp", "/run"].into_iter().filter(|_| require_root()) {
         let fixture = ExecFixture::new_in(parent, Best);
         fs::write(fixture.path().join("journal"), "secret").unwrap();
         let mut agent = fixture.start();
         let data = fixture.path().display();
         for _ in 0..2 {
-            let seen = run(
-                &fixture,
-                &mut agent,
-                A,
-                &format!("echo 1 > file; ls {data}; ls {data}/attempts | wc -l"),
-            );
-            assert_eq!(seen, "attempts\n1\n", "{parent}");
+            let seen = run(&fixture, &mut agent, A, &format!("echo 1 > file; ls {data} | wc -l"));
+            assert_eq!(seen, "0\n", "{parent}");
         }
     }
 }
 
 #[test]
 fn clone_parent_sibling_does_not_keep_shim_alive() {
-    crate::fixture::IN_ARRAY.set(true);
     // Dropping the fixture fails the test if a shim remains.
     let Some((fixture, mut agent)) = privileged_fixture() else { return };
     let call = nix::libc::SYS_clone;
@@ -327,7 +311,7 @@ fn agent_data_is_hidden_under_visible_directory() {
             return skip("sandboxes are unavailable");
         }
         let seen = run(&fixture, &mut agent, A, &format!("echo 1 > file; ls {}", fixture.path().display()));
-        assert_eq!(seen.lines().count(), 1, "only the path to the task's own directory is visible: {seen}");
+        assert_eq!(seen, "");
     }
 }
 
@@ -497,15 +481,19 @@ fn volume_mount_error_names_the_path() {
 
 #[test]
 fn private_network_reaches_remote_hosts_but_not_local_services_or_cloud_endpoints() {
+    on_new_host(check_private_network);
+}
+
+fn on_new_host(check: fn()) {
     if !require_root() {
         return;
     }
     // A new network namespace stands in for the host. The real host may need the addresses that the test takes over: one is
     // the DNS server of Azure's virtual machines.
-    let test = || {
+    let test = move || {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         ip("link set lo up");
-        check_private_network();
+        check();
     };
     std::thread::spawn(test).join().unwrap();
 }
@@ -592,6 +580,69 @@ fn check_private_network() {
     drop(remote);
 }
 
+fn python_task(fixture: &ExecFixture, tenant: &str, user: u32, code: &str) -> Launch {
+    let mut launch = fixture.command(&["python3", "-c", code]);
+    launch.params.user = Some(user);
+    launch.params.labels.tenant = tenant.to_owned();
+    launch
+}
+
+#[test]
+fn task_does_not_receive_replies_to_an_earlier_tenant() {
+    on_new_host(|| {
+        let Some((fixture, mut agent)) = privileged_fixture() else { return };
+        let remote = RemoteHost::new();
+        let (victim_peer, attacker_peer) = (remote.bind_udp(5001), remote.bind_udp(5002));
+        let send_to = |port: u16| {
+            format!(
+                "import socket\n\
+                 own = socket.socket(type=socket.SOCK_DGRAM)\n\
+                 own.settimeout(60)\n\
+                 own.bind(('', 6000))\n\
+                 own.sendto(b'x', ('{}', {port}))\n",
+                RemoteHost::ADDRESS
+            )
+        };
+        let victim = python_task(&fixture, "good", A, &send_to(5001));
+        assert_eq!(agent.run_to_completion(&victim).reason, EndReason::Succeeded);
+        let (_, victim_address) = victim_peer.recv_from(&mut [0]).unwrap();
+
+        // These tasks span several batches of namespaces, so the victim's address can be assigned again.
+        let receive = send_to(5002) + "print(own.recv(99).decode())";
+        for _ in 0..10 {
+            let attacker = python_task(&fixture, "evil", B, &receive);
+            agent.executor.start(attacker.clone());
+            agent.wait_started(&attacker);
+            let (_, attacker_address) = attacker_peer.recv_from(&mut [0]).unwrap();
+            victim_peer.send_to(b"secret", victim_address).unwrap();
+            attacker_peer.send_to(b"own", attacker_address).unwrap();
+            assert_eq!(agent.wait_ended(&attacker).reason, EndReason::Succeeded);
+            assert_eq!(fixture.read_log(&attacker, Stream::Stdout), b"own\n");
+        }
+    });
+}
+
+#[test]
+fn port_of_an_earlier_task_is_free() {
+    let Some((fixture, mut agent)) = privileged_fixture() else { return };
+    // The server closes first, which leaves its port in `TIME_WAIT`.
+    let code = "import socket\n\
+                server = socket.socket()\n\
+                server.bind(('', 8080))\n\
+                server.listen()\n\
+                client = socket.create_connection(('127.0.0.1', 8080))\n\
+                server.accept()[0].close()\n\
+                client.recv(1)";
+    for (tenant, user) in [("good", A), ("good", B), ("evil", B + 1)] {
+        for _ in 0..5 {
+            let launch = python_task(&fixture, tenant, user, code);
+            let end = agent.run_to_completion(&launch);
+            let errors = String::from_utf8(fixture.read_log(&launch, Stream::Stderr)).unwrap();
+            assert_eq!(end.reason, EndReason::Succeeded, "{tenant}: {errors}");
+        }
+    }
+}
+
 /// A simulated remote host that responds with each client's source address.
 struct RemoteHost(std::process::Child);
 
@@ -601,7 +652,18 @@ impl RemoteHost {
     const CLOUD_ENDPOINTS: [&str; 2] = ["168.63.129.16", "100.100.100.200"];
 
     fn namespace() -> String {
-        format!("berth-test-{}-world", std::process::id())
+        format!("berth-test-{}-world", nix::unistd::gettid())
+    }
+
+    fn bind_udp(&self, port: u16) -> UdpSocket {
+        let namespace = fs::File::open(format!("/proc/{}/ns/net", self.0.id())).unwrap();
+        let bind = move || {
+            nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+            UdpSocket::bind((RemoteHost::ADDRESS, port)).unwrap()
+        };
+        let socket = std::thread::spawn(bind).join().unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        socket
     }
 
     fn new() -> RemoteHost {

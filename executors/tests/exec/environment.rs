@@ -41,6 +41,7 @@ fn default_environment_is_set_and_spec_overrides_it() {
     let home = launch.dir.join("task/work").to_str().unwrap().to_owned();
     let sandboxed = matches!(agent.executor.health(), Health::Ready { missing, .. } if !missing.contains(&Isolation::Sandbox));
     let temporary = launch.dir.join("task/tmp").to_str().unwrap().to_owned();
+    let home = if sandboxed { "/berth/task/work".to_owned() } else { home };
     let temporary = if sandboxed { "/tmp".to_owned() } else { temporary };
     assert_eq!(lines[0], "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
     assert_eq!(lines[1..4], [home.as_str(), &temporary, &home]);
@@ -86,7 +87,7 @@ fn isolated_task_sees_only_its_own_processes() {
     assert!(lines[1].parse::<u32>().unwrap() <= 5, "{text}");
     // The fourth descriptor is the directory that `ls` itself has open.
     assert_eq!(lines[2..6], ["0", "1", "2", "3"], "{text}");
-    assert_eq!(lines[6], launch.dir.join("task/work").to_str().unwrap(), "{text}");
+    assert_eq!(lines[6], "/berth/task/work", "{text}");
 }
 
 #[test]

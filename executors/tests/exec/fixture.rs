@@ -31,10 +31,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 static FIXTURES: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    /// If true, the tasks that this test launches belong to a task array.
-    pub(crate) static IN_ARRAY: Cell<bool> = const { Cell::new(false) };
-    /// If true, they also have `share_sandbox`.
-    pub(crate) static SHARED: Cell<bool> = const { Cell::new(false) };
+    /// If true, the tasks that this test launches follow another one in their slot.
+    pub(crate) static REUSED: Cell<bool> = const { Cell::new(false) };
     /// If true, the tasks that this test launches are forked by a Python preloader, and then exec their command.
     pub(crate) static FORKED: Cell<bool> = const { Cell::new(false) };
 }
@@ -76,9 +74,7 @@ pub(crate) struct ExecFixture {
 
 impl ExecFixture {
     pub(crate) fn new(isolation: IsolationChoice) -> ExecFixture {
-        // Mounts are not shared if the agent's directory is under `/tmp`.
-        let outside_tmp = || std::fs::create_dir_all("/opt").and_then(|()| tempfile::tempdir_in("/opt")).ok();
-        let dir = SHARED.get().then(outside_tmp).flatten().unwrap_or_else(|| tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
         let number = FIXTURES.fetch_add(1, Ordering::Relaxed);
         let cgroup_root = format!("berth-test-{}-{number}", std::process::id());
         let dirs = AttemptDirs::new(dir.path().to_owned());
@@ -185,9 +181,7 @@ impl ExecFixture {
         networks::remove(cgroup_root);
         let dirs = ExecFixture::cgroup_dirs(cgroup_root);
         let deadline = Instant::now() + TIMEOUT;
-        for dir in
-            dirs.iter().flat_map(|dir| ["attempts", "shims", "parked", ""].map(|child| dir.join(child)))
-        {
+        for dir in dirs.iter().flat_map(|dir| ["attempts", "shims", ""].map(|child| dir.join(child))) {
             while let Err(error) = std::fs::remove_dir(&dir) {
                 // An executor that was dropped with no attempts has already removed the cgroups.
                 if error.kind() == std::io::ErrorKind::NotFound {
@@ -211,7 +205,18 @@ impl Drop for ExecFixture {
 
 impl Harness for ExecFixture {
     fn executor(&self, sink: EventSink) -> Box<dyn Executor> {
-        Box::new(self.exec(sink))
+        if !REUSED.replace(false) {
+            return Box::new(self.exec(sink));
+        }
+
+        let mut agent = self.start();
+        let first = self.command(&["true"]);
+        agent.run_to_completion(&first);
+        agent.executor.remove(first.attempt);
+
+        let Agent { executor, events } = agent;
+        std::thread::spawn(move || events.iter().all(|event| sink.send(event).is_ok()));
+        Box::new(executor)
     }
 
     fn program(&self, work: Work) -> Option<Program> {
@@ -239,10 +244,7 @@ impl Harness for ExecFixture {
     }
 
     fn params(&self, program: Program) -> assignment::Launch {
-        let mut params = test_launch(program);
-        params.env = Vec::from_iter(IN_ARRAY.get().then(|| ("BERTH_TASK_COUNT".into(), "9".into())));
-        params.runtime.share_sandbox = SHARED.get();
-        params
+        assignment::Launch { env: Vec::new(), ..test_launch(program) }
     }
 
     fn outlives_executor(&self) -> bool {

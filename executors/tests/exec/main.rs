@@ -1,7 +1,7 @@
 //! Tests of the exec executor with real processes: the executor contract, sandbox escapes and fault
 //! injection.
 //!
-//! `contract` and `arrays` need only BusyBox, and also run in the cgroup v2 test VM.
+//! `contract` and `slots` need only BusyBox, and also run in the cgroup v2 test VM.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "measurements and skips are printed")]
@@ -9,7 +9,7 @@
 #[path = "../support/attack_scripts.rs"]
 mod attack_scripts;
 
-mod arrays;
+mod slots;
 mod attacks;
 mod cgroups;
 mod contract;

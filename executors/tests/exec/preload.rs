@@ -1,4 +1,4 @@
-//! Warm starts of `python` tasks: forks of a preloader, and the bytecode cache.
+//! Tests of `python` tasks that are forks of a preloader.
 
 use std::fs;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ mod forked {
 }
 
 #[derive(Debug)]
-struct Token;
+pub(crate) struct Token;
 
 impl SecretSource for Token {
     fn fetch(&self, _: AttemptHandle) -> Result<Vec<(String, String)>, SecretError> {
@@ -40,30 +40,32 @@ impl SecretSource for Token {
     }
 }
 
-/// A node with an upload that has the module `library`.
+/// A node on which the module `library` is installed. The upload has the module `own`.
 struct Node {
     agent: Agent,
     fixture: ExecFixture,
+    packages: tempfile::TempDir,
 }
 
 impl Node {
     fn new(library: &str) -> Option<Node> {
-        Node::new_in("/run", library)
-    }
-
-    fn new_in(parent: &str, library: &str) -> Option<Node> {
-        let mut fixture = require_root().then(|| ExecFixture::new_in(parent, Best))?;
+        let mut fixture = require_root().then(|| ExecFixture::new(Best))?;
         fixture.secrets = Secrets::new(fixture.path().join("secrets"), Some(Arc::new(Token)));
         let upload = fixture.path().join("uploads/project/files");
         fs::create_dir_all(&upload).unwrap();
-        fs::write(upload.join("library.py"), format!("{LIBRARY}{library}")).unwrap();
-        Some(Node { agent: fixture.start(), fixture })
+        fs::write(upload.join("own.py"), "").unwrap();
+
+        let packages = tempfile::tempdir_in("/opt").unwrap();
+        fs::set_permissions(&packages, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+        fs::write(packages.path().join("library.py"), format!("{LIBRARY}{library}")).unwrap();
+        Some(Node { agent: fixture.start(), fixture, packages })
     }
 
     fn launch(&self, code: &str) -> Launch {
         let mut launch = self.fixture.command(&[]);
         launch.params.program = python(code, &["library"], &[]);
         launch.params.upload = Some("project".to_owned());
+        launch.params.env.push(("PYTHONPATH".to_owned(), self.packages.path().display().to_string()));
         launch.params.limits.memory_max = Some(128 << 20);
         launch
     }
@@ -93,24 +95,18 @@ fn run_record(launch: &Launch) -> RunRecord {
 #[test]
 fn tasks_share_the_import_and_nothing_else() {
     const TASK: &str = "
-import library, os, random, subprocess, sys
+import library, os, random, sys
 assert not library.state and 'LEFT' not in os.environ and sys.stdin.read() == ''
-assert sum(name.isdigit() for name in os.listdir('/proc')) == 2
+assert sum(name.isdigit() for name in os.listdir('/proc')) == 3
 assert len(os.listdir('/proc/self/fd')) == 4
-assert open('/proc/self/cgroup').read().endswith(os.environ['BERTH_NAME'] + '\\n')
 for directory in ('.', '/tmp', '/dev/shm'):
     open(f'{directory}/left', 'x').close()
 library.state.append(1)
 os.environ['LEFT'] = '1'
-subprocess.Popen(['sleep', '300'], start_new_session=True)
 print(library.IMPORT, len(open('/proc/mounts').readlines()))
 print(random.random())";
     let Some(mut node) = Node::new("") else { return };
-    let outputs = [(); 3].map(|()| {
-        let mut launch = node.launch(TASK);
-        launch.params.env.push(("BERTH_NAME".to_owned(), launch.name.clone()));
-        node.run(&launch)
-    });
+    let outputs = [(); 3].map(|()| node.run(&node.launch(TASK)));
     for pair in outputs.windows(2) {
         assert_eq!(pair[0].lines().next(), pair[1].lines().next());
         assert_ne!(pair[0].lines().last(), pair[1].lines().last());
@@ -118,11 +114,39 @@ print(random.random())";
 }
 
 #[test]
-fn file_that_a_preloaded_module_holds_is_flushed_at_exit() {
-    let Some(mut node) = Node::new("def cycle(): pass") else { return };
-    let launch =
-        node.launch("import library; library.file = open('/dev/stdout', 'w'); library.file.write('kept')");
-    assert_eq!(node.run(&launch), "kept");
+fn exit_of_a_fork_keeps_what_that_of_an_interpreter_keeps() {
+    const IMPORTS: &str = "import atexit, ctypes, gzip, library, sys, threading, weakref";
+    let Some(mut node) = Node::new("class Holder: pass") else { return };
+    for code in [
+        "file = open('/tmp/out', 'w'); file.write('kept')",
+        "cycle = [open('/tmp/out', 'wb', 0)]; cycle.append(cycle); cycle[0].write(b'kept')",
+        "library.file = open('/tmp/out', 'w'); library.file.write('kept')",
+        "library.state.append(open('/tmp/out', 'w')); library.state[0].write('kept')",
+        "library.Holder.file = open('/tmp/out', 'w'); library.Holder.file.write('kept')",
+        "file = gzip.GzipFile('/tmp/out', 'w', mtime=0); file.write(b'kept')",
+        "c = ctypes.CDLL(None); c.fopen.restype = P = ctypes.c_void_p; c.fputs(b'kept', P(c.fopen(b'/tmp/out', b'w')))",
+        "ctypes.CDLL(None).printf(b'kept')",
+        "sys.stdout.reconfigure(write_through=False); print('kept', end='')",
+        "sys.stdout = open(1, 'w', closefd=False); print('kept')",
+        "atexit.register(print, 'kept'); weakref.finalize(library.Holder, print, 'too')",
+        "threading.Thread(target=lambda: print(threading.main_thread().join())).start()",
+        "class Last:\n  def __del__(self, write=sys.stdout.write): write('kept')\nlibrary.state.append(Last())",
+    ] {
+        let [forked, ordinary] = [&["library"][..], &[]].map(|preload| {
+            let mut launch = node.launch("");
+            launch.params.program = python(&format!("{IMPORTS}\n{code}"), preload, &[]);
+            let printed = node.run(&launch).into_bytes();
+            fs::read(launch.dir.join("task/tmp/out")).unwrap_or(printed)
+        });
+        assert!(forked.starts_with(&ordinary), "{code}: {forked:?} {ordinary:?}");
+    }
+}
+
+#[test]
+fn preloaded_object_is_finalized() {
+    let library = "class Buffer(list):\n  def __del__(self, write=os.write): write(1, b''.join(self))\nbuffer = Buffer()";
+    let Some(mut node) = Node::new(library) else { return };
+    assert_eq!(node.run(&node.launch("import library; library.buffer.append(b'kept')")), "kept");
 }
 
 #[test]
@@ -140,32 +164,25 @@ fn different_environment_or_user_repeats_the_import() {
 }
 
 #[test]
-fn secret_reaches_neither_the_preloader_nor_the_next_task() {
+fn secret_does_not_reach_the_next_task() {
     const SEARCH: &str = "
-import library, re
-print(library.IMPORT)
-assert '/secrets/' not in open('/proc/mounts').read()
+import re
+assert '/secrets' not in open('/proc/mounts').read()
 with open('/proc/self/mem', 'rb', 0) as memory:
     for start, end in re.findall(r'(\\w+)-(\\w+) rw', open('/proc/self/maps').read()):
         memory.seek(int(start, 16))
         assert not re.search(rb's\\dcr\\dt', memory.read(int(end, 16) - int(start, 16)))";
-    for parent in ["/run", "/opt", "/tmp"] {
-        let Some(mut node) = Node::new_in(parent, "assert '/secrets/' not in open('/proc/mounts').read()")
-        else {
-            return;
-        };
-        let mut launch = node
-            .launch("import library, os; print(os.environ['TOKEN'], open('token').read(), library.IMPORT)");
-        let secret = vec![Part::Secret("token".to_owned())];
-        launch.params.secret_env.push(("TOKEN".to_owned(), secret.clone()));
-        launch.params.files.push(LaunchFile {
-            path: "token".to_owned(),
-            executable: false,
-            source: FileSource::SecretText(secret),
-        });
-        let first = node.run(&launch);
-        assert_eq!(first, format!("s3cr3t s3cr3t {}", node.run(&node.launch(SEARCH))), "{parent}");
-    }
+    let Some(mut node) = Node::new("") else { return };
+    let mut launch = node.launch("import library, os; print(os.environ['TOKEN'], open('token').read())");
+    let secret = vec![Part::Secret("token".to_owned())];
+    launch.params.secret_env.push(("TOKEN".to_owned(), secret.clone()));
+    launch.params.files.push(LaunchFile {
+        path: "token".to_owned(),
+        executable: false,
+        source: FileSource::SecretText(secret),
+    });
+    assert_eq!(node.run(&launch), "s3cr3t s3cr3t\n");
+    node.run(&node.launch(SEARCH));
 }
 
 #[test]
@@ -178,29 +195,6 @@ fn preloaded_memory_counts_toward_every_task() {
     let greedy = node.launch("more = b'x' * (80 << 20)");
     assert_eq!(node.agent.run_to_completion(&greedy).reason, EndReason::OomKilled);
     assert_ne!(node.run(&node.launch(PRINT_IMPORT)), first);
-}
-
-#[test]
-fn idle_preloader_is_frozen_is_replaced_if_killed_and_exits() {
-    let Some(mut node) = Node::new("") else { return };
-    for is_killed in [true, false] {
-        let launch = node.launch(PRINT_IMPORT);
-        node.run(&launch);
-        let preloader = run_record(&launch).task;
-        let handle = preloader.open().unwrap();
-        let cgroups = fs::read_to_string(format!("/proc/{}/cgroup", preloader.pid)).unwrap();
-        assert!(cgroups.ends_with("/parked\n"), "{cgroups}");
-        let roots = ExecFixture::cgroup_dirs(&node.fixture.cgroup_root);
-        assert!(
-            roots
-                .iter()
-                .any(|root| fs::read(root.join("parked/cgroup.freeze")).is_ok_and(|state| state == b"1\n"))
-        );
-        if is_killed {
-            handle.signal(9).unwrap();
-        }
-        assert!(handle.exits_within(crate::fixture::TIMEOUT));
-    }
 }
 
 #[test]
@@ -230,7 +224,8 @@ fn modules_that_cannot_be_forked_are_reported() {
         ("import socket; kept = socket.socket()", false, "opens a socket"),
         ("import subprocess; subprocess.Popen(['sleep', '300'])", false, "starts a process"),
         ("os.environ.get('BERTH_OUTPUT')", false, "`library` reads BERTH_OUTPUT"),
-        ("kept = open('library.py')", true, "keeps /berth/files/library.py open"),
+        ("kept = open('own.py')", false, "keeps /berth/files/own.py open"),
+        ("import own", false, "imports `own`, which is part of the project"),
         ("os.mkdir('/tmp/own')", true, "has created /tmp/own"),
         ("own = random.Random()", true, "`library.own` is preloaded"),
     ] {
@@ -244,36 +239,19 @@ fn modules_that_cannot_be_forked_are_reported() {
 }
 
 #[test]
-fn task_that_cannot_be_forked_runs_and_says_why() {
+fn task_that_cannot_be_forked_gets_an_interpreter() {
     let fixture = ExecFixture::new(Plain);
     let mut launch = fixture.command(&[]);
     launch.params.program = python("pass", &["json"], &[]);
     assert_eq!(fixture.start().run_to_completion(&launch).reason, EndReason::Succeeded);
-    assert!(
-        fixture
-            .read_log(&launch, Stream::Stderr)
-            .starts_with(b"berth: warning: `preload` has no effect, because")
-    );
-}
 
-#[test]
-fn bytecode_is_cached_per_tenant_read_only_and_never_stale() {
-    const TASK: &str = "
-import importlib, os, sys
-compiled = []
-sys.addaudithook(lambda event, args: event == 'compile' and compiled.append(args[1]))
-import library
-print(library.__file__ in compiled, os.access('__pycache__', os.W_OK))
-with open('library.py', 'a') as file:
-    file.write('state = 1')
-assert importlib.reload(library).state == 1";
+    // The user has not asked for this module.
     let Some(mut node) = Node::new("") else { return };
-    for (tenant, expected) in
-        [("a", "True True\n"), ("a", "True True\n"), ("a", "False False\n"), ("b", "True True\n")]
-    {
+    fs::write(node.packages.path().join("numpy.py"), "import socket; kept = socket.socket()").unwrap();
+    for _ in 0..2 {
         let mut launch = node.launch("");
-        launch.params.program = python(TASK, &[], &[]);
-        launch.params.labels.tenant = tenant.to_owned();
-        assert_eq!(node.run(&launch), expected);
+        launch.params.program = python("import numpy, os; print(os.getppid())", &["numpy"], &[]);
+        assert_eq!(node.run(&launch), "1\n");
+        assert_eq!(node.log(&launch, Stream::Stderr), "");
     }
 }

@@ -21,7 +21,7 @@ use berth_types::time::Millis;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::fixture::{Agent, ExecFixture, IN_ARRAY, wait_for};
+use crate::fixture::{Agent, ExecFixture, wait_for};
 
 /// A build syncs its file system, which can be slow on a busy host.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(180);
@@ -154,8 +154,7 @@ assert not os.path.exists(os.environ['CACHE'])
 subprocess.run(['alpha'], check=True)";
     let Some(node) = Node::sandboxed() else { return };
     let mut agent = node.fixture.start();
-    for (tenant, in_array, builds) in [("a", false, 1), ("a", false, 1), ("b", true, 2), ("b", true, 2)] {
-        IN_ARRAY.set(in_array);
+    for (tenant, builds) in [("a", 1), ("a", 1), ("b", 2), ("b", 2)] {
         let mut launch = node.launch(code(CHECKS, &["alpha"]));
         launch.params.labels.tenant = tenant.to_owned();
         launch.params.env.push(("CACHE".to_owned(), node.path("venvs").display().to_string()));

@@ -1,43 +1,79 @@
-"""Function tasks that are forked from a preloader, which needs an agent that runs as root."""
+"""Function tasks that are forked from a preloader."""
 
 import os
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from cluster import write
 
+from berth._authoring.preload import leading_libraries
 from berth._runtime import _suggest_preload
 
 FLOWS = """
-import berth, library, random
+import os, random
+import berth
+import numpy.random
 
 @berth.task
 def draw():
-    assert library.params["day"] == "monday"
-    return library.IMPORT, random.random()
+    assert berth.params["day"] == "monday"
+    return hash("seed"), id(numpy), random.random(), numpy.random.rand()
 
 @berth.task
 def compare(earlier):
-    assert earlier[0] == library.IMPORT and earlier[1] != random.random()
+    own = draw.__wrapped__()
+    assert (own[:2] == earlier[:2]) == IS_FORKED and own[2] != earlier[2] and own[3] != earlier[3]
 
-@berth.job(preload=["library", "random"])
+@berth.job(requirements=["numpy"], OPTIONS)
 def forked(day: str = "monday"):
     compare(draw())
 """
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="a warm sandbox requires root")
-def test_functions_of_a_run_share_one_import() -> None:
-    library = "import os\nfrom berth import params\nIMPORT = os.urandom(8).hex()"
-    program = Path(os.environ["BERTH_TEST_PROGRAMS"], "berth")
-    # `berth dev` mounts the job's directory, and a warm sandbox cannot have a mount under /tmp.
-    with tempfile.TemporaryDirectory(dir="/run") as directory:
-        write(Path(directory), {"flows.py": FLOWS, "library.py": library})
-        subprocess.run([program, "dev", "--run", "flows.py"], cwd=directory, check=True, timeout=120)
+def run(directory: Path, options: str, is_forked: bool) -> subprocess.CompletedProcess[str]:
+    flows = FLOWS.replace("OPTIONS", options).replace("IS_FORKED", str(is_forked))
+    write(directory, {"flows.py": flows, "own.py": ""})
+    command = [os.path.join(os.environ["BERTH_TEST_PROGRAMS"], "berth"), "dev", "--run", "flows.py"]
+    return subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=300)
+
+
+needs_sandbox = pytest.mark.skipif(os.geteuid() != 0, reason="not every host has rootless sandboxes")
+
+
+@needs_sandbox
+@pytest.mark.parametrize(("options", "is_forked"), [("", True), ("preload=[]", False)])
+def test_functions_share_an_import_but_no_random_numbers(
+    tmp_path: Path, options: str, is_forked: bool
+) -> None:
+    result = run(tmp_path, options, is_forked)
+    assert result.returncode == 0, result
+
+
+@needs_sandbox
+def test_modules_of_the_project_are_rejected(tmp_path: Path) -> None:
+    result = run(tmp_path, "preload=['own']", True)
+    assert "`own` is part of the project" in result.stdout + result.stderr
+
+
+@pytest.mark.parametrize(
+    ("package", "module", "expected"),
+    [
+        ("", "'Text.'\nimport os, berth\nimport pandas as pd\nfrom numpy import e", ["numpy", "pandas"]),
+        ("", "import os\nos.environ['OMP_NUM_THREADS'] = '1'\nimport numpy", []),
+        ("", "import pyarrow.parquet, settings, numpy", ["pyarrow"]),
+        ("", "from . import settings\nimport numpy", []),
+        ("import settings", "import numpy", []),
+    ],
+)
+def test_libraries_are_preloaded_only_if_nothing_runs_before_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, package: str, module: str, expected: list[str]
+) -> None:
+    write(tmp_path, {"etl/__init__.py": package, "etl/flows.py": module})
+    monkeypatch.setitem(sys.modules, "etl.flows", SimpleNamespace(__file__=str(tmp_path / "etl/flows.py")))
+    assert leading_libraries("etl.flows") == expected
 
 
 def test_hint_names_the_largest_installed_package(

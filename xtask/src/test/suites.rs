@@ -396,8 +396,6 @@ pub(super) fn is_impossible_on_this_host(test: &str) -> bool {
     match test {
         // Only the freezer of cgroup v1 can make a process unkillable.
         _ if test.starts_with("stuck::") => lacks("/sys/fs/cgroup/freezer"),
-        // Cgroups are only pooled if v1 and v2 are both mounted.
-        "arrays::restart_removes_pooled_cgroups_of_killed_agent" => lacks("/sys/fs/cgroup/unified"),
         // These servers are proprietary (ADR 95).
         "connectors::conformance::sql_server" => env::var_os("BERTH_TEST_MSSQL").is_none(),
         "connectors::conformance::oracle" => env::var_os("BERTH_TEST_ORACLE").is_none(),

@@ -15,7 +15,7 @@ use nix::unistd::{Gid, Pid, Uid, dup2_stderr, dup2_stdin, dup2_stdout, fchown};
 
 use super::relay::{Relay, winsize};
 use super::{ExecSpec, Frame, Resize};
-use crate::launch::{self, ExecArgs};
+use crate::launch::{self, Command, ExecArgs};
 use crate::log::Stream;
 use crate::process::Pidfd;
 use crate::record::{LAUNCH_SPEC_FILE, LaunchSpec, Record};
@@ -101,7 +101,7 @@ impl ExecProcess {
             None => pipes(),
         }
         .map_err(prepare("create the command's standard streams"))?;
-        let strings = ExecArgs::new(&spec, &program, &work_dir)?;
+        let strings = ExecArgs::new(&Command::new(&spec, program, work_dir))?;
         let has_terminal = request.terminal.is_some();
         let setup = ChildSetup { spec: &spec, security, stdio, v1_tasks_files, terminal: has_terminal };
         let cgroup = cgroup.as_ref().map(AsFd::as_fd);

@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 
 use nix::unistd::{Gid, Uid, fchown};
@@ -37,7 +37,7 @@ pub fn open_to_all_users(dir: &Path, run_dir: Option<&Path>, secrets: Option<&Se
 ///
 /// A file that contains secrets is stored
 /// on tmpfs and symlinked. Scripts are made executable. `owner` is `(uid, gid)`; `None` keeps this process's
-/// IDs.
+/// IDs. `secrets_mount` is where the task sees the files of `secrets`, if not at their host path.
 ///
 /// # Errors
 /// Returns an error if a file cannot be written, or two files have the same path.
@@ -46,6 +46,7 @@ pub fn write_inline(
     files: &[FileSpec],
     owner: Option<(u32, u32)>,
     secrets: Option<&SecretDir>,
+    secrets_mount: Option<&Path>,
 ) -> io::Result<()> {
     let chown = |file: &File| match owner {
         Some((user, group)) => fchown(file, Some(Uid::from_raw(user)), Some(Gid::from_raw(group))),
@@ -71,7 +72,8 @@ pub fn write_inline(
         let executable = file.executable || text.starts_with("#!");
         if let FileSource::SecretText(parts) = &file.source {
             let secrets = secrets.ok_or_else(|| io::Error::other("the task's secrets were not fetched"))?;
-            secrets.write_file(number, &path, parts, executable, owner)?;
+            secrets.write_file(number, parts, executable, owner)?;
+            symlink(secrets_mount.unwrap_or(&secrets.files()).join(number.to_string()), &path)?;
             continue;
         }
         let written = if file.source == FileSource::Staged {
@@ -102,11 +104,14 @@ mod tests {
             source: FileSource::Text(text.to_owned()),
         };
         let files = [file("a/b/run.sh", false, "#!/bin/sh\n"), file("a/empty", false, "")];
-        write_inline(home.path(), &files, None, None).unwrap();
+        write_inline(home.path(), &files, None, None, None).unwrap();
         let run = home.path().join("a/b/run.sh");
         assert_eq!(fs::read_to_string(&run).unwrap(), "#!/bin/sh\n");
         assert_eq!(fs::metadata(run).unwrap().permissions().mode() & 0o777, 0o755);
         assert_eq!(fs::metadata(home.path().join("a/empty")).unwrap().len(), 0);
-        assert!(write_inline(home.path(), &files, None, None).is_err(), "existing files are not overwritten");
+        assert!(
+            write_inline(home.path(), &files, None, None, None).is_err(),
+            "existing files are not overwritten"
+        );
     }
 }

@@ -6,20 +6,37 @@ use std::path::{Path, PathBuf};
 
 use super::Error;
 use crate::record::LaunchSpec;
-use crate::sandbox::Sandbox;
+use crate::sandbox::rootfs::{TMP, task_dirs};
+
+/// The part of the host's files that a sandboxed task sees.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct View<'a> {
+    pub(super) visible: &'a [PathBuf],
+    /// The attempt directory.
+    pub(super) dir: &'a Path,
+}
+
+impl View<'_> {
+    /// Returns where one of the task's own files is on the host.
+    fn own_file(self, spec: &LaunchSpec, path: &Path) -> Option<PathBuf> {
+        let mut dirs = task_dirs(spec, self.dir).into_iter().filter(|own| own.target != TMP);
+        dirs.find_map(|own| Some(own.source.join(path.strip_prefix(own.target).ok()?)))
+    }
+}
 
 /// Returns the command's path as given if it contains a slash, otherwise the first match in the task's
 /// `PATH`.
 pub(crate) fn resolve_program(
     spec: &LaunchSpec,
     work_dir: &Path,
-    sandbox: Option<&Sandbox<'_>>,
+    view: Option<View<'_>>,
 ) -> Result<PathBuf, Error> {
     let program = &spec.command[0];
-    let is_hidden = |path: &Path| sandbox.is_some_and(|sandbox| !sandbox.is_visible(path));
+    let is_hidden =
+        |path: &Path| view.is_some_and(|view| !view.visible.iter().any(|dir| path.starts_with(dir)));
     if program.contains('/') {
         let path = work_dir.join(program);
-        return if spec.container().is_none() && is_hidden(&path) && path.exists() {
+        return if is_hidden(&path) && path.exists() {
             Err(Error::NotVisible(program.clone()))
         } else {
             Ok(program.into())
@@ -27,7 +44,11 @@ pub(crate) fn resolve_program(
     }
     let path = spec.search_path();
     let candidates = || std::env::split_paths(path).map(|dir| work_dir.join(dir).join(program));
-    let exists_on_host = |path: &PathBuf| fs::metadata(path).is_ok_and(is_executable);
+    let exists_on_host = |path: &PathBuf| match view.and_then(|view| view.own_file(spec, path)) {
+        // A file with secrets is a symlink that only the task can follow.
+        Some(own) => own.is_symlink() || fs::metadata(own).is_ok_and(is_executable),
+        None => fs::metadata(path).is_ok_and(is_executable),
+    };
     let found = candidates().find(|path| !is_hidden(path) && exists_on_host(path));
     found.ok_or_else(|| match candidates().find(exists_on_host) {
         Some(host_path) => Error::NotVisible(host_path.display().to_string()),

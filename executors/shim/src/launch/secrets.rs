@@ -8,7 +8,7 @@
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use berth_types::secret_forms;
@@ -177,12 +177,10 @@ impl SecretDir {
         Ok(file)
     }
 
-    /// Writes an inline file with its secrets substituted, and creates a symlink to it at `at`. `number` is
-    /// its position in the launch spec.
+    /// Writes an inline file with its secrets substituted. It is named by `number`, its position in the launch spec.
     pub(crate) fn write_file(
         &self,
         number: usize,
-        at: &Path,
         parts: &[Part],
         executable: bool,
         owner: Option<(u32, u32)>,
@@ -191,8 +189,7 @@ impl SecretDir {
         chown_to(&self.files(), user)?;
         let file = self.files().join(number.to_string());
         write(&file, self.values()?.substitute(parts)?.as_bytes(), if executable { 0o500 } else { 0o400 })?;
-        chown_to(&file, user)?;
-        symlink(&file, at)
+        chown_to(&file, user)
     }
 }
 
@@ -240,11 +237,10 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let secrets = SecretDir(home.path().join("s"));
         secrets.create(&SecretValues(vec![("k".into(), "v".into())])).unwrap();
-        let path = home.path().join("key.pem");
+        let path = secrets.files().join("0");
         let parts = [Part::Text("-".into()), Part::Secret("k".into()), Part::Text("-".into())];
-        secrets.write_file(0, &path, &parts, false, None).unwrap();
+        secrets.write_file(0, &parts, false, None).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "-v-");
-        assert!(fs::read_link(&path).unwrap().starts_with(secrets.files()));
         secrets.replace_file(0, b"renewed").unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "renewed");
         assert_eq!(secrets.replace_file(1, b"").unwrap_err().kind(), io::ErrorKind::NotFound);

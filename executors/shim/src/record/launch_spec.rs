@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use berth_types::name::RESERVED_ENV_PREFIX;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -11,6 +12,7 @@ use crate::launch::secrets::SecretDir;
 use crate::launch::{DEFAULT_PATH, WORK_DIR};
 use crate::process::Process;
 use crate::project::{PROJECT_IN_SANDBOX, Project};
+use crate::sandbox::rootfs::SANDBOX_DIR;
 
 /// Log rotation settings for each output stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,12 +76,12 @@ pub struct LaunchSpec {
     pub project: Option<PathBuf>,
     /// The Python environment that the task runs in.
     pub venv: Option<BuildSpec>,
-    /// The compiled modules of the project. The task also runs without them.
-    pub bytecode: Option<BuildSpec>,
-    /// The process from which to fork the task, if it can run in a warm sandbox.
-    pub preload: Option<PreloadSpec>,
-    /// If true, the task may inherit the cgroups and mounts of its predecessor, and its result is not synced.
-    pub share_sandbox: bool,
+    /// The arguments with which the task's program imports modules and then forks tasks, if it is a Python interpreter.
+    pub preloader: Option<Vec<String>>,
+    /// The name of the task's slot, which is that of the slot's first attempt.
+    pub slot: String,
+    /// If false, the task gets a new sandbox, and ends its slot.
+    pub may_reuse_slot: bool,
     /// The task's cgroups, already created and configured. May be empty.
     pub cgroups: CgroupSet,
     /// The CPU time that earlier tasks have used in these cgroups.
@@ -98,7 +100,7 @@ pub struct LaunchSpec {
     pub log: LogSizes,
 }
 
-/// A cached Python environment or bytecode, and how to build it if it is missing. See [`crate::venv`].
+/// A cached Python environment, and how to build it if it is missing. See [`crate::venv`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BuildSpec {
     /// The directory of the cache entry.
@@ -110,20 +112,6 @@ pub struct BuildSpec {
     pub variables: Vec<(String, Vec<Part>)>,
     /// Host paths that the builder sees in addition to the task's.
     pub read_only_paths: Vec<PathBuf>,
-}
-
-/// A Python process that imports modules once, and forks consecutive tasks of a run (`docs/adr/0154`).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PreloadSpec {
-    /// The preloader's program and arguments; never empty.
-    #[serde(deserialize_with = "deserialize_command")]
-    pub command: Vec<String>,
-    /// The part of the task's environment that the preloader has too. It contains no secrets.
-    pub environment: Vec<(String, String)>,
-    /// The directory that holds the secrets of all attempts.
-    pub secrets_root: PathBuf,
-    /// The cgroups in which the preloader waits between tasks. The first is the v2 cgroup, which is frozen.
-    pub parking: Vec<PathBuf>,
 }
 
 /// A file to place in the task's working directory.
@@ -190,10 +178,28 @@ impl LaunchSpec {
 
     /// Returns the project that the attempt in `dir` works on, if it has one.
     pub(crate) fn project_in(&self, dir: &Path) -> Option<Project> {
-        let mut project =
-            Project::new(self.project.as_ref()?, dir, self.files.iter().map(|file| file.path.as_str()));
-        project.has_bytecode = self.sandbox.as_ref().is_some_and(|sandbox| sandbox.bytecode.is_some());
-        Some(project)
+        Some(Project::new(self.project.as_ref()?, dir, self.files.iter().map(|file| file.path.as_str())))
+    }
+
+    /// Returns the variables of the task's preloader: all but those of Berth's that differ between the tasks of a run.
+    pub(crate) fn preloader_environment(&self) -> Vec<(String, String)> {
+        if self.preloader.is_none() {
+            return Vec::new();
+        }
+        // The SDK reads the parameters when it is imported.
+        let is_shared =
+            |name: &str| name.strip_prefix(RESERVED_ENV_PREFIX).is_none_or(|rest| rest.starts_with("PARAM_"));
+        self.environment.iter().filter(|(name, _)| is_shared(name)).cloned().collect()
+    }
+
+    /// Returns true if the task finds its directories under [`SANDBOX_DIR`] instead of at their host paths.
+    pub(crate) fn has_fixed_paths(&self) -> bool {
+        self.sandbox.is_some() && self.container().is_none()
+    }
+
+    /// Returns the path that stands for the attempt directory `dir` in the task's view of its own files.
+    pub fn attempt_dir<'a>(&self, dir: &'a Path) -> &'a Path {
+        if self.has_fixed_paths() { Path::new(SANDBOX_DIR) } else { dir }
     }
 
     /// Returns the working directory of the attempt in `dir`, as its task sees it.
@@ -203,7 +209,7 @@ impl LaunchSpec {
         } else if self.project.is_some() && self.sandbox.is_some() {
             PROJECT_IN_SANDBOX.into()
         } else {
-            dir.join(WORK_DIR)
+            self.attempt_dir(dir).join(WORK_DIR)
         }
     }
 }

@@ -45,8 +45,6 @@ pub struct SandboxSpec {
     pub upload: Option<PathBuf>,
     /// The directory of the task's Python environment.
     pub venv: Option<PathBuf>,
-    /// The directory of the upload's compiled Python modules.
-    pub bytecode: Option<PathBuf>,
     /// The run's UID, which owns the run's directory. `None` if the agent is not root, in which case the
     /// agent's user owns it.
     pub owner: Option<u32>,

@@ -16,20 +16,8 @@ fn sample_spec() -> LaunchSpec {
             ("C".into(), vec![Part::Text(String::new()), Part::Text("begin".into())]),
         ],
         namespaces: true,
-        bytecode: Some(BuildSpec {
-            entry: "/cache/b".into(),
-            command: vec!["compile".into()],
-            variables: Vec::new(),
-            read_only_paths: Vec::new(),
-        }),
-        preload: Some(PreloadSpec {
-            command: vec!["python3".into()],
-            environment: vec![("A".into(), "b=c".into())],
-            secrets_root: "/secrets".into(),
-            parking: vec!["/cgroup/parked".into()],
-        }),
+        preloader: Some(vec!["python3".into()]),
         sandbox: Some(SandboxSpec {
-            bytecode: Some("/cache/b/venv".into()),
             root: "/data/root".into(),
             minimal_root: true,
             venv: Some("/venvs/a.1/venv".into()),
@@ -71,7 +59,8 @@ fn sample_spec() -> LaunchSpec {
         ],
         run_dir: Some("/runs/a b".into()),
         needs_run_dir: true,
-        share_sandbox: true,
+        slot: "run.step.0.1".into(),
+        may_reuse_slot: true,
         earlier_cpu_us: 7,
         project: Some("/uploads/a/files".into()),
         venv: Some(BuildSpec {

@@ -1,85 +1,277 @@
-//! The init: PID 1 of a task's PID namespace and the task's parent. It forwards signals, reaps orphans and
-//! exits with the task, after which the kernel kills the rest of the namespace. See pid_namespaces(7).
+//! The init: PID 1 of a slot's PID namespace. It starts one task after another, forwards signals and reaps orphans.
+//! When it exits, the kernel kills the rest of the namespace. See pid_namespaces(7).
 //!
 //! SIGTERM is the request to stop. The init sends the task's stop signal, and from then on exits only after the
-//! last process has.
+//! last process has. If the task itself were PID 1, it would ignore every signal for which it has no handler.
 //!
-//! If the task itself were PID 1, it would ignore every signal for which it has no handler.
+//! `channel` has the messages between the shim and the init. `preloader` forks Python tasks, and `leftovers` finds
+//! what a task has left for its successor.
 
-use std::os::fd::BorrowedFd;
+use std::cell::Cell;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal, kill};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
-use nix::unistd::{Pid, dup2_stderr, dup2_stdout, read, write};
+use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout};
 
-use crate::record::StopSpec;
-use crate::sys::{self, ExitStatus};
+use super::{SecurityContext, Step};
+use crate::launch::{Command, ExecArgs};
+use crate::sys::{self, Exit, ExitStatus};
+pub(crate) use channel::{Failure, Report, Request};
+use leftovers::Leftovers;
+pub use leftovers::has_carried_packets;
+use preloader::{Message, Preloader};
 
-/// Encodes an exit status as a tag byte and a little-endian `i32`.
-fn encode(exit: ExitStatus) -> [u8; 5] {
-    let (tag, number) = match exit {
-        ExitStatus::Exited(code) => (b'e', code),
-        ExitStatus::Signaled(signal) => (b's', signal),
-    };
-    let mut bytes = [tag, 0, 0, 0, 0];
-    bytes[1..].copy_from_slice(&number.to_le_bytes());
-    bytes
+mod channel;
+mod leftovers;
+mod preloader;
+
+/// What an init knows about its sandbox.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Settings<'a> {
+    pub(crate) security: Option<&'a SecurityContext>,
+    pub(crate) has_own_network: bool,
 }
 
-/// Decodes the status that [`run`] or a preloader wrote. The latter is not trusted.
-pub(crate) fn decode(bytes: [u8; 5]) -> Option<ExitStatus> {
-    let [tag, number @ ..] = bytes;
-    let number = i32::from_le_bytes(number);
-    match tag {
-        b'e' if (0..=255).contains(&number) => Some(ExitStatus::Exited(number)),
-        b's' if (1..=libc::SIGRTMAX()).contains(&number) => Some(ExitStatus::Signaled(number)),
-        _ => None,
+/// Serves the requests on `channel` until it is closed, or a task leaves something behind. All signals must be blocked,
+/// because the kernel would otherwise not deliver them to PID 1.
+pub(crate) fn run(channel: BorrowedFd<'_>, settings: Settings<'_>) {
+    // Only the shim may keep its lock and its sockets open, and no task may find a way to the host in `/proc/self/fd`.
+    sys::close_others(3, Some(channel));
+    let mut init = Init::new(settings);
+
+    while let Some((request, output)) = Request::receive(channel) {
+        let served = match &mut init {
+            Ok(init) => init.serve(&request, output, channel),
+            Err(failure) => Err(failure.clone()),
+        };
+        let report = served.unwrap_or_else(Report::Failed);
+        report.send(channel);
+
+        if !matches!(report, Report::Exited { is_clean: true, .. }) {
+            return;
+        }
     }
 }
 
-/// Runs as the init until the task has finished, writes the task's exit status to `status`, and returns the
-/// init's own exit code. All signals must be blocked, because the kernel would otherwise not deliver them to
-/// PID 1.
-pub(crate) fn run(task: Pid, stop: StopSpec, status: BorrowedFd<'_>, null: BorrowedFd<'_>) -> i32 {
-    // Close inherited file descriptors. Only the task may keep the output pipes open, and only the shim may
-    // keep its lock file and socket open.
-    let _ = dup2_stdout(null);
-    let _ = dup2_stderr(null);
-    sys::close_others(3, Some(status));
-    let mut stopping = false;
-    let mut exit = None;
-    loop {
-        match SigSet::all().wait() {
-            Ok(Signal::SIGTERM) if stopping => {}
-            Ok(Signal::SIGTERM) => {
-                stopping = true;
-                // PID -1 selects every other process in the namespace.
-                let _ = kill(if stop.main_only { task } else { Pid::from_raw(-1) }, stop.signal);
+struct Init<'a> {
+    security: Option<&'a SecurityContext>,
+    signals: SignalFd,
+    leftovers: Leftovers,
+    preloader: Option<Preloader>,
+    /// False once a preloader has declined, after which each task gets a new interpreter.
+    may_preload: bool,
+}
+
+/// The task that the init currently runs.
+struct Task<'a> {
+    request: &'a Request,
+    /// The main process, or the preloader during its imports.
+    pid: Pid,
+    /// The task's stdout and stderr, while the preloader imports its modules.
+    pending_output: Option<[OwnedFd; 2]>,
+    is_stopping: bool,
+    exit: Option<Exit>,
+}
+
+impl<'a> Init<'a> {
+    fn new(settings: Settings<'a>) -> Result<Init<'a>, Failure> {
+        let signals = SignalFd::with_flags(&SigSet::all(), SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
+            .map_err(|errno| (Step::Session, errno))?;
+        let message_queues = sys::fsmount(c"mqueue").ok().filter(|_| settings.security.is_some());
+
+        settings.security.map_or(Ok(()), SecurityContext::confine_init)?;
+
+        let leftovers = Leftovers::new(message_queues, settings);
+        Ok(Init { security: settings.security, signals, leftovers, preloader: None, may_preload: true })
+    }
+
+    /// Runs one task to its end.
+    fn serve(
+        &mut self,
+        request: &Request,
+        output: [OwnedFd; 2],
+        channel: BorrowedFd<'_>,
+    ) -> Result<Report, Failure> {
+        // The previous task may have sent signals to PID 1.
+        while let Ok(Some(_)) = self.signals.read_signal() {}
+
+        // The shim blocks until this report, so it must not depend on the preloader.
+        let mut task = if self.preloader.is_some() {
+            Report::Started.send(channel);
+            self.start(request, output)?
+        } else {
+            self.start(request, output).inspect(|_| Report::Started.send(channel))?
+        };
+        let exit = self.wait(&mut task)?;
+
+        let is_clean =
+            request.may_continue && !task.is_stopping && self.leftovers.are_absent(self.preloader.as_ref());
+        if !is_clean {
+            self.leftovers.remove_message_queues();
+        }
+        Ok(Report::Exited { exit, is_clean })
+    }
+
+    fn start<'r>(&mut self, request: &'r Request, output: [OwnedFd; 2]) -> Result<Task<'r>, Failure> {
+        let task =
+            |pid, pending_output| Task { request, pid, pending_output, is_stopping: false, exit: None };
+        let Some(command) =
+            request.preloader.as_ref().filter(|_| self.may_preload && self.preloader.is_none())
+        else {
+            return Ok(task(self.fork_or_spawn(request, &output)?, None));
+        };
+
+        let (ours, theirs) = sys::message_sockets().map_err(|errno| (Step::Fork, errno))?;
+        let pid = self.spawn(command, Some(theirs.as_fd()), &output)?;
+        self.preloader = Some(Preloader::new(pid, ours));
+        Ok(task(pid, Some(output)))
+    }
+
+    fn fork_or_spawn(&mut self, request: &Request, output: &[OwnedFd; 2]) -> Result<Pid, Failure> {
+        if let Some(pid) =
+            self.preloader.as_ref().and_then(|preloader| preloader.fork(&request.command, output))
+        {
+            return Ok(pid);
+        }
+        self.end_preloader();
+        self.spawn(&request.command, None, output)
+    }
+
+    /// Starts a process as the task's user, and waits until it has called exec.
+    fn spawn(
+        &self,
+        command: &Command,
+        stdin: Option<BorrowedFd<'_>>,
+        output: &[OwnedFd; 2],
+    ) -> Result<Pid, Failure> {
+        let args = ExecArgs::new(command).map_err(|_| (Step::Exec, Errno::EINVAL))?;
+        let [stdout, stderr] = output;
+        let prepare = || {
+            let redirected =
+                stdin.map_or(Ok(()), dup2_stdin).and(dup2_stdout(stdout)).and(dup2_stderr(stderr));
+            redirected.map_err(|errno| (Step::Fork, errno))?;
+            super::enter_as_user(&args.work_dir, self.security)
+        };
+
+        let failure = Cell::new(None);
+        let child = sys::vfork(&|| {
+            failure.set(Some(prepare().err().unwrap_or_else(|| (Step::Exec, args.exec()))));
+            127
+        });
+        let pid = child.map_err(|errno| (Step::Fork, errno))?;
+        failure.get().map_or(Ok(Pid::from_raw(pid)), |failure| Err(failure.into()))
+    }
+
+    /// Waits until the main process has exited. If the task is being stopped, also waits for all others.
+    fn wait(&mut self, task: &mut Task<'_>) -> Result<Exit, Failure> {
+        loop {
+            let sources = [self.signals.as_fd()].into_iter().chain(self.preloader.as_ref().map(AsFd::as_fd));
+            let mut sources: Vec<PollFd<'_>> = sources.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
+            let _ = poll(&mut sources, PollTimeout::NONE);
+
+            self.forward_signals(task);
+            self.handle_preloader(task)?;
+            self.reap(task);
+
+            let Some(exit) = task.exit else { continue };
+            if task.pending_output.is_some() {
+                return exit_during_imports(exit, task.is_stopping);
             }
-            Ok(Signal::SIGCHLD) => {
-                while let Some((pid, status)) = sys::reap() {
-                    exit = exit.or((pid == task.as_raw()).then_some(status));
-                }
-                if let Some(exit) = exit.filter(|_| !stopping || !has_children()) {
-                    let _ = write(status, &encode(exit));
-                    return 0;
-                }
+            if !task.is_stopping {
+                return Ok(exit);
             }
-            Ok(signal) if exit.is_none() => drop(kill(task, signal)),
-            // `wait` fails for real-time signals, which are not forwarded.
-            Ok(_) | Err(_) => {}
+            self.end_preloader();
+            if !has_children() {
+                return Ok(exit);
+            }
+        }
+    }
+
+    fn forward_signals(&self, task: &mut Task<'_>) {
+        let stop = task.request.stop;
+        while let Ok(Some(info)) = self.signals.read_signal() {
+            match Signal::try_from(info.ssi_signo.cast_signed()) {
+                Ok(Signal::SIGTERM) if task.is_stopping => {}
+                Ok(Signal::SIGTERM) => {
+                    task.is_stopping = true;
+                    // PID -1 selects every other process in the namespace.
+                    let _ = kill(if stop.main_only { task.pid } else { Pid::from_raw(-1) }, stop.signal);
+                }
+                // A suspended preloader would never report the exit of its fork.
+                Ok(Signal::SIGCHLD) => {
+                    self.preloader.iter().for_each(|preloader| _ = kill(preloader.pid, Signal::SIGCONT))
+                }
+                Ok(signal) if task.exit.is_none() => _ = kill(task.pid, signal),
+                // Real-time signals are not forwarded.
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+
+    fn handle_preloader(&mut self, task: &mut Task<'_>) -> Result<(), Failure> {
+        let Some(message) = self.preloader.as_mut().and_then(Preloader::receive) else { return Ok(()) };
+        match message {
+            Message::Ready => {}
+            Message::Declined => {
+                self.may_preload = false;
+                self.end_preloader();
+            }
+            Message::Failed(text) => return Err(Failure::Preload(text)),
+            Message::Exited(exit) => {
+                task.exit = Some(exit);
+                return Ok(());
+            }
+            // Once the preloader has died, its fork is a child of the init.
+            Message::Forked(_) | Message::Closed => {
+                self.preloader = None;
+                return Ok(());
+            }
+        }
+
+        if task.is_stopping {
+            task.exit = Some(Exit::signaled(task.request.stop.signal));
+        } else if let Some(output) = task.pending_output.take() {
+            task.pid = self.fork_or_spawn(task.request, &output)?;
+        }
+        Ok(())
+    }
+
+    fn reap(&self, task: &mut Task<'_>) {
+        while let Some((pid, exit)) = sys::reap() {
+            if pid == task.pid.as_raw() {
+                task.exit.get_or_insert(exit);
+            }
+        }
+
+        // A preloader that is killed just after it has reaped its fork takes the exit status with it.
+        if task.exit.is_none() && self.preloader.is_none() && kill(task.pid, None) == Err(Errno::ESRCH) {
+            task.exit = Some(Exit::signaled(Signal::SIGKILL));
+        }
+    }
+
+    fn end_preloader(&mut self) {
+        if let Some(preloader) = self.preloader.take() {
+            preloader.kill();
+        }
+    }
+}
+
+/// The preloader's exit code never becomes the task's, where it could count as a success or a skip.
+fn exit_during_imports(exit: Exit, is_stopping: bool) -> Result<Exit, Failure> {
+    match exit.status {
+        ExitStatus::Signaled(_) => Ok(exit),
+        ExitStatus::Exited(_) if is_stopping => Ok(Exit::signaled(Signal::SIGKILL)),
+        ExitStatus::Exited(code) => {
+            Err(Failure::Preload(format!("the interpreter exited with code {code}; see the task's log")))
         }
     }
 }
 
 fn has_children() -> bool {
-    waitid(Id::All, WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT) != Err(Errno::ECHILD)
-}
-
-/// Runs as PID 1 of a warm (reusable) sandbox until the write end of the `keep_alive` pipe is closed.
-pub(crate) fn run_idle(keep_alive: BorrowedFd<'_>) {
-    sys::close_others(0, Some(keep_alive));
-    sys::auto_reap_children();
-    while read(keep_alive, &mut [0]) == Err(Errno::EINTR) {}
+    let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT | WaitPidFlag::__WALL;
+    waitid(Id::All, flags) != Err(Errno::ECHILD)
 }

@@ -3,7 +3,6 @@
 //!
 //! The shim builds a plan, and the task's init executes it in its new mount namespace.
 
-mod per_task;
 mod plan;
 mod sysfs;
 mod system;
@@ -13,28 +12,30 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2, renameat};
+use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, mknod};
 use nix::unistd::{chdir, fchdir, geteuid, mkdir, pivot_root, symlinkat};
 
 use crate::launch::WORK_DIR;
-use crate::launch::secrets::SecretDir;
 use crate::progress::socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX};
 use crate::project::PROJECT_IN_SANDBOX;
 use crate::record::{LaunchSpec, SandboxSpec};
 use crate::sandbox::idmap::DetachedMount;
-use crate::sandbox::passwd::PasswdCopy;
 use crate::sys::{self, MountAttributes};
-use crate::venv::{BYTECODE_IN_SANDBOX, VENV_IN_SANDBOX};
+use crate::venv::VENV_IN_SANDBOX;
 
-pub(crate) use per_task::TaskMounts;
 use plan::{Phase, Plan};
+pub(crate) use system::{SHARED_MEMORY, TMP, mount_shared_memory};
 
 /// The task's private directory, relative to the attempt directory. It is owned by the task's user.
 pub const TASK_DIR: &str = "task";
 /// The task's temporary directory, relative to the attempt directory. A sandbox mounts it at `/tmp`.
 pub const TMP_DIR: &str = "task/tmp";
+/// Takes the place of the attempt directory in a sandbox, so that all tasks of a slot have the same paths.
+pub const SANDBOX_DIR: &str = "/berth";
+pub(crate) const TASK_DIR_IN_SANDBOX: &str = "/berth/task";
+pub(crate) const SECRETS_IN_SANDBOX: &str = "/berth/secrets";
 /// Host paths that every task sees if they exist: binaries, libraries, and configuration such as CA
 /// certificates and time zones.
 const HOST_SYSTEM_PATHS: [&str; 9] =
@@ -59,13 +60,26 @@ const MINIMAL_SYSTEM_PATHS: [&str; 15] = [
     "/etc/group",
 ];
 
-/// Whether a root file system is for a single task or for a warm sandbox, which consecutive tasks reuse.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RootKind {
-    OneTask,
-    /// A root file system for a reusable sandbox. It has empty mount points, on which each task mounts its
-    /// own [`TaskMounts`].
-    WarmSandbox,
+/// A directory of one attempt, and its place in the sandbox.
+#[derive(Debug)]
+pub(crate) struct TaskDir {
+    pub(crate) source: PathBuf,
+    pub(crate) target: &'static str,
+    pub(crate) is_read_only: bool,
+}
+
+/// Returns the directories of the attempt in `dir` that its task sees.
+pub(crate) fn task_dirs(spec: &LaunchSpec, dir: &Path) -> Vec<TaskDir> {
+    let writable = |name, target| TaskDir { source: dir.join(name), target, is_read_only: false };
+    let mut dirs = vec![writable(TMP_DIR, TMP), writable(TASK_DIR, TASK_DIR_IN_SANDBOX)];
+    if spec.project.is_some() {
+        dirs.push(writable(WORK_DIR, PROJECT_IN_SANDBOX));
+    }
+    if let Some(secrets) = &spec.secrets {
+        // All tasks share the tmpfs, and the agent replaces tokens in this directory.
+        dirs.push(TaskDir { source: secrets.files(), target: SECRETS_IN_SANDBOX, is_read_only: true });
+    }
+    dirs
 }
 
 /// The planned directories and mounts of a task's root file system.
@@ -73,7 +87,6 @@ pub(crate) enum RootKind {
 pub(crate) struct Rootfs {
     /// The host directory in which the root file system is assembled.
     at: CString,
-    pub(super) passwd: Option<PasswdCopy>,
     /// Operations that create the read-only part of the file system. Only the paths in
     /// `writable_mount_points` stay writable.
     read_only: Vec<MountOp>,
@@ -85,17 +98,12 @@ pub(crate) struct Rootfs {
     /// Operations that mount devices and device file systems.
     devices: Vec<MountOp>,
     /// The host paths that are visible in the sandbox.
-    visible: Vec<PathBuf>,
+    pub(super) visible: Vec<PathBuf>,
 }
 
 #[derive(Debug)]
 enum MountOp {
     Dir(CString),
-    /// Renames a directory, along with the mount points in it.
-    Rename {
-        from: CString,
-        to: CString,
-    },
     File(CString),
     Symlink {
         at: CString,
@@ -119,8 +127,6 @@ enum MountOp {
         root: CString,
         at: CString,
     },
-    /// Makes a mount read-only.
-    Seal(CString),
     /// Mounts a new file system.
     Mount {
         kind: &'static CStr,
@@ -136,13 +142,8 @@ impl Rootfs {
     /// # Errors
     /// Returns an error if a path contains a NUL character, or a volume is unusable. The latter has the kind
     /// `InvalidInput`.
-    pub(crate) fn plan(
-        sandbox: &SandboxSpec,
-        dir: &Path,
-        spec: &LaunchSpec,
-        root_kind: RootKind,
-    ) -> io::Result<Rootfs> {
-        let mut plan = Plan::new(&sandbox.root, root_kind)?;
+    pub(crate) fn plan(sandbox: &SandboxSpec, dir: &Path, spec: &LaunchSpec) -> io::Result<Rootfs> {
+        let mut plan = Plan::new(&sandbox.root)?;
         plan.private_file_systems(&dir.join(TMP_DIR))?;
         if sandbox.minimal_root {
             plan.mask_root_only_proc_files()?;
@@ -153,11 +154,7 @@ impl Rootfs {
         sandbox.read_only_paths.iter().try_for_each(|path| plan.bind_read_only(path))?;
         plan.bind_resolver_files(sandbox)?;
         plan.add_passwd_entry(sandbox.user.unwrap_or_else(|| geteuid().as_raw()), dir, spec)?;
-        for (source, target) in [
-            (&sandbox.upload, PROJECT_IN_SANDBOX),
-            (&sandbox.venv, VENV_IN_SANDBOX),
-            (&sandbox.bytecode, BYTECODE_IN_SANDBOX),
-        ] {
+        for (source, target) in [(&sandbox.upload, PROJECT_IN_SANDBOX), (&sandbox.venv, VENV_IN_SANDBOX)] {
             if let Some(source) = source {
                 plan.dir(Path::new(target))?;
                 plan.bind(source, Path::new(target), Phase::ReadOnly)?;
@@ -176,30 +173,19 @@ impl Rootfs {
         plan.link("/var/tmp", "../tmp")?;
         plan.link("/var/run", "../run")?;
         plan.bind_writable_paths(sandbox)?;
-        let task_dir = match root_kind {
-            RootKind::OneTask => dir.join(TASK_DIR),
-            RootKind::WarmSandbox => per_task::attempts_dir(dir).to_owned(),
-        };
-        let secrets = match root_kind {
-            RootKind::OneTask => spec.secrets.as_ref().map(SecretDir::files),
-            RootKind::WarmSandbox => per_task::secrets_root(spec).map(Path::to_owned),
-        };
         if let Some(data) = sandbox.root.parent().filter(|data| plan.is_visible(data)) {
-            plan.hide(data, [&task_dir].into_iter().chain(&spec.run_dir).chain(&secrets))?;
+            plan.hide(data, spec.run_dir.iter())?;
         }
-        for path in [&task_dir].into_iter().chain(&spec.run_dir).chain(&secrets) {
-            plan.dir(path)?;
-            plan.bind_per_task(path, path, Phase::Writable)?;
+        if let Some(run_dir) = &spec.run_dir {
+            plan.dir(run_dir)?;
+            plan.bind(run_dir, run_dir, Phase::Writable)?;
         }
-        if spec.project.is_some() {
-            plan.bind_per_task(&dir.join(WORK_DIR), Path::new(PROJECT_IN_SANDBOX), Phase::Writable)?;
-        }
-        if let Some(secrets) = &secrets
-            && root_kind == RootKind::OneTask
-        {
-            // All tasks share the tmpfs, and the agent replaces tokens in this directory.
-            let seal = MountOp::Seal(plan.staged_path(secrets)?);
-            plan.phase(Phase::Writable).push(seal);
+
+        // `/tmp` is already mounted, because host paths can be inside it.
+        for own in task_dirs(spec, dir).iter().filter(|own| own.target != TMP) {
+            let target = Path::new(own.target);
+            plan.dir(target)?;
+            plan.bind(&own.source, target, if own.is_read_only { Phase::ReadOnly } else { Phase::Writable })?;
         }
         for volume in &sandbox.volumes {
             plan.volume(volume, sandbox.user).map_err(|error| volume.mount_error(&error))?;
@@ -210,10 +196,10 @@ impl Rootfs {
 
     /// Plans a root file system with only the `/dev`, `/proc` and `/sys` of a container.
     pub(crate) fn plan_system(sandbox: &SandboxSpec, spec: &LaunchSpec) -> io::Result<Rootfs> {
-        let mut plan = Plan::new(&sandbox.root, RootKind::OneTask)?;
+        let mut plan = Plan::new(&sandbox.root)?;
         plan.writable_device_dir()?;
         plan.devices(&sandbox.devices)?;
-        plan.proc(c"")?;
+        plan.proc()?;
         plan.sysfs()?;
         plan.own_cgroups(&spec.cgroups)?;
         Ok(plan.root)
@@ -224,7 +210,7 @@ impl Rootfs {
     /// # Errors
     /// Returns an error if the path contains a NUL character.
     pub(crate) fn empty(at: &Path) -> io::Result<Rootfs> {
-        let mut plan = Plan::new(at, RootKind::OneTask)?;
+        let mut plan = Plan::new(at)?;
         plan.private_file_systems(at)?;
         plan.bind_read_only(Path::new("/usr"))?;
         plan.devices(&[])?;
@@ -291,7 +277,6 @@ impl MountOp {
     fn apply(&self) -> Result<(), Errno> {
         let none: Option<&CStr> = None;
         match self {
-            MountOp::Rename { from, to } => renameat(AT_FDCWD, from.as_c_str(), AT_FDCWD, to.as_c_str()),
             MountOp::Dir(path) => mkdir(path.as_c_str(), Mode::from_bits_truncate(0o755)),
             MountOp::File(path) => mknod(path.as_c_str(), SFlag::S_IFREG, Mode::from_bits_truncate(0o644), 0),
             MountOp::Symlink { at, to } => symlinkat(to.as_c_str(), AT_FDCWD, at.as_c_str()),
@@ -305,9 +290,6 @@ impl MountOp {
                 let inside = how.resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_SYMLINKS);
                 fchdir(openat2(openat2(AT_FDCWD, root.as_c_str(), how)?, at.as_c_str(), inside)?)?;
                 detached.attach(c".")
-            }
-            MountOp::Seal(at) => {
-                sys::change_mount(at, MountAttributes::READ_ONLY, MountAttributes::NONE, false)
             }
             MountOp::Mount { kind, at, flags, options } => {
                 mount(Some(*kind), at.as_c_str(), Some(*kind), *flags, Some(*options))

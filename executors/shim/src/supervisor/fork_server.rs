@@ -7,7 +7,7 @@
 //! ```
 //! The fork server is single-threaded. It exits with the agent, and its shims keep running.
 //!
-//! The shim of an array task also gets a [`ShimChannel`], on which it receives further attempts until the
+//! The shim of a slot that may be reused also gets a [`ShimChannel`], on which it receives further attempts until the
 //! agent closes it.
 
 use std::ffi::OsStr;
@@ -20,7 +20,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, socketpair};
+use nix::sys::socket::{MsgFlags, recv};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::{chdir, dup2_stdin, dup2_stdout};
 
@@ -104,7 +104,7 @@ impl ForkServer {
     /// # Errors
     /// Returns an error if the process cannot be spawned.
     pub fn start(program: &Path) -> io::Result<ForkServer> {
-        let (ours, theirs) = sockets()?;
+        let (ours, theirs) = sys::message_sockets()?;
         let process = Command::new(program)
             .args([SHIM, FORK_SERVER_FLAG])
             .env_clear()
@@ -129,7 +129,7 @@ impl ForkServer {
         status_pipe: &PipeWriter,
         reusable: bool,
     ) -> io::Result<Option<ForkedShim>> {
-        let (channel, theirs) = reusable.then(sockets).and_then(Result::ok).unzip();
+        let (channel, theirs) = reusable.then(sys::message_sockets).and_then(Result::ok).unzip();
         let descriptors = Vec::from_iter(
             [spec.as_fd(), status_pipe.as_fd()].into_iter().chain(theirs.as_ref().map(AsFd::as_fd)),
         );
@@ -219,8 +219,4 @@ pub(crate) fn next_attempt(channel: BorrowedFd<'_>) -> Option<PathBuf> {
 
 fn redirect_stdio(spec: &OwnedFd, status_pipe: &OwnedFd) -> nix::Result<()> {
     dup2_stdin(spec).and_then(|()| dup2_stdout(status_pipe))
-}
-
-fn sockets() -> nix::Result<(OwnedFd, OwnedFd)> {
-    socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)
 }

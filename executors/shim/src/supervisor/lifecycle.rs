@@ -18,17 +18,15 @@ use nix::unistd::{dup2_stdout, setsid};
 use crate::cache::Lease;
 use crate::launch::secrets::SecretDir;
 use crate::launch::{self, Task, WORK_DIR, files, run_dir};
-use crate::preload::Preloader;
 use crate::process::Process;
 use crate::progress::socket::{self, PROGRESS_SOCKET, ProgressSocket};
-use crate::project::Project;
+use crate::project::{Project, SpareCopy};
 use crate::record::preallocated::PreallocatedRecord;
 use crate::record::{
     BuildSpec, EXIT_FILE, ExitRecord, LaunchSpec, Outcome, RUN_FILE, Record, RunRecord, format, fsync,
 };
-use crate::sandbox::rootfs::{TASK_DIR, TMP_DIR};
-use crate::sandbox::shared::{MountSources, SharedMounts};
-use crate::sandbox::warm::WarmSandbox;
+use crate::sandbox::rootfs::{SECRETS_IN_SANDBOX, TASK_DIR, TMP_DIR};
+use crate::slot::{IdleSandbox, MemoryMeter, Origin};
 use crate::supervisor::control::Server;
 use crate::supervisor::{self, Supervisor, TaskResult, fork_server};
 use crate::venv::{BUILDER_DIR, Build};
@@ -39,7 +37,7 @@ const SHIM_LOG_FILE: &str = "shim.log";
 /// Delay before retrying a failed write of the exit record.
 const RECORD_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long the shim defers creating the control socket, writing `run.rec` and sending `Running` to the agent
-/// for a task in a warm sandbox. If the task exits within this time, those steps are skipped.
+/// for a task in a reused sandbox. If the task exits within this time, those steps are skipped.
 const FAST_PATH_WINDOW: Duration = Duration::from_millis(50);
 /// Maximum size of a launch spec in bytes.
 const LAUNCH_SPEC_MAX: usize = 16 << 20;
@@ -72,13 +70,12 @@ fn run_attempts(dir: &Path, channel: Option<BorrowedFd<'_>>) -> io::Result<()> {
         process: Process::current()?,
         sigchld: supervisor::sigchld_fd()?,
         channel,
-        reusable: channel.is_some(),
-        warm: None,
-        preloader: None,
+        idle: None,
+        spare: None,
     };
     loop {
         shim.serve(spec)?;
-        let Some(channel) = channel.filter(|_| shim.reusable && shim.warm.is_some()) else { return Ok(()) };
+        let Some(channel) = channel.filter(|_| shim.idle.is_some()) else { return Ok(()) };
         let Some(next) = fork_server::next_attempt(channel) else { return Ok(()) };
         std::env::set_current_dir(next)?;
         spec = read_launch_spec()?;
@@ -90,207 +87,132 @@ struct Shim<'a> {
     process: Process,
     sigchld: SignalFd,
     channel: Option<BorrowedFd<'a>>,
-    reusable: bool,
-    warm: Option<WarmSandbox>,
-    /// The preloader in `warm`.
-    preloader: Option<Preloader>,
-}
-
-/// Work that precedes the task, as a process with the task's limits and logs. An attempt has at most one.
-enum Preparation {
-    Environment(Build),
-    Bytecode(Build),
-    /// A new preloader imports its modules.
-    Imports,
+    idle: Option<IdleSandbox>,
+    spare: Option<SpareCopy>,
 }
 
 impl Shim<'_> {
     /// Runs the attempt in the current directory and records its result.
     fn serve(&mut self, mut spec: LaunchSpec) -> io::Result<()> {
         let dir = std::env::current_dir()?;
-        let inherits_dirs = self.warm.as_mut().is_some_and(|warm| warm.hand_over_dirs(&spec));
-        if !inherits_dirs {
-            create_task_dirs(Path::new("."), &spec)?;
-        }
-        let (_bytecode_lease, compilation) = lease_bytecode(&mut spec).unzip();
-        // Prepare the files and secrets before creating the run record, whose existence suggests that the
-        // task has started.
-        let prepared = prepare_files(&spec).and_then(|()| substitute_secrets(&mut spec));
-        // The lease lasts until the task has finished.
+        create_task_dirs(Path::new("."), &spec)?;
+
+        // Prepare the files and secrets before creating the run record, whose existence suggests that the task has
+        // started. The lease lasts until it has finished.
         let mut lease = None;
+        let prepared = prepare_files(&spec, self.spare.take()).and_then(|()| substitute_secrets(&mut spec));
         let build = prepared.and_then(|()| {
             let Some(venv) = &spec.venv else { return Ok(None) };
             Lease::acquire(&venv.entry)
                 .and_then(|acquired| lease.insert(acquired).pending_build())
                 .map_err(launch::Error::VenvCache)
         });
-        let build = build.map(|build| {
-            build.map(Preparation::Environment).or(compilation.flatten().map(Preparation::Bytecode))
+
+        let mut idle = self.idle.take();
+        if let Some(sandbox) = &idle
+            && !(matches!(build, Ok(None)) && sandbox.prepare_for(&spec, &dir))
+        {
+            idle = None;
+        }
+        let (init, origin) = idle.map(|idle| (idle.init, idle.origin)).unzip();
+        let mut resources = Resources::new(&spec, origin)?;
+
+        let started = build.and_then(|build| {
+            let task = match (init, build.as_ref().zip(spec.venv.as_ref())) {
+                (Some(init), _) => init.start(&spec, &dir),
+                (None, Some((build, venv))) => {
+                    start_builder(venv, &spec, &dir, build, &mut resources.control)
+                }
+                (None, None) => launch::launch(&spec, &dir, None, &mut resources.control),
+            };
+            Ok((task?, build))
         });
-        self.reusable &= matches!(build, Ok(None));
-        if !inherits_dirs {
-            self.select_sandbox(&spec, &dir);
-        }
-        if let Some(warm) = &self.warm {
-            warm.set_home(&spec)?;
-        }
-        let mut resources = Resources::new(&spec, self.warm.as_ref())?;
-        match build.and_then(|build| self.start(&spec, &dir, build, &mut resources.control)) {
-            Ok((task, preparation)) => {
-                self.reusable &= self.supervise(&spec, &dir, task, preparation, resources)?
-            }
+        match started {
+            Ok((task, build)) => self.supervise(&spec, &dir, task, build, resources)?,
             Err(error) => {
-                self.reusable = false;
                 let record = ExitRecord::not_started(error.to_string(), error.failure_source());
-                publish_exit_record(resources.exit, &record, &spec)?;
+                publish_exit_record(resources.exit, &record)?;
                 notify_agent(&format!("failed {error}"));
             }
         }
+
         if spec.container().is_some() {
             // Whatever remains is removed with the attempt's directory.
             let _ = fs::remove_dir_all(WRITABLE_LAYER_DIR);
         }
-        self.warm.iter_mut().for_each(WarmSandbox::reset_ipc);
         Ok(())
     }
 
-    /// Keeps, replaces or drops the warm sandbox, and with it the preloader.
-    fn select_sandbox(&mut self, spec: &LaunchSpec, dir: &Path) {
-        let has_room =
-            self.preloader.as_ref().is_none_or(|preloader| preloader.is_alive() && preloader.fits(spec));
-        self.warm.take_if(|warm| !(self.reusable && has_room && warm.can_run(spec)));
-        if self.warm.is_none() {
-            self.preloader = None;
-            self.warm = self.reusable.then(|| WarmSandbox::create(spec, dir)).flatten();
-        }
-    }
-
-    /// Starts the attempt's first process: that of the returned preparation, or else the task.
-    fn start(
-        &mut self,
-        spec: &LaunchSpec,
-        dir: &Path,
-        build: Option<Preparation>,
-        control: &mut Server,
-    ) -> Result<(Task, Option<Preparation>), launch::Error> {
-        if let (Some(Preparation::Environment(pending)), Some(venv)) = (&build, &spec.venv) {
-            return Ok((start_builder(venv, spec, dir, pending, control)?, build));
-        }
-        if let (Some(Preparation::Bytecode(pending)), Some(bytecode)) = (&build, &spec.bytecode) {
-            // The compiler only reads the upload.
-            let spec = LaunchSpec { project: None, ..spec.clone() };
-            if let Ok(compiler) = start_builder(bytecode, &spec, dir, pending, control) {
-                return Ok((compiler, build));
-            }
-        }
-        match (&mut self.preloader, self.warm.as_ref().zip(spec.preload.as_ref())) {
-            (Some(preloader), _) => Ok((preloader.fork(spec, dir)?, None)),
-            (None, Some((warm, preload))) => {
-                let (preloader, imports) = Preloader::start(preload, spec, dir, warm, control)?;
-                self.preloader = Some(preloader);
-                Ok((imports, Some(Preparation::Imports)))
-            }
-            (None, None) => Ok((self.launch(spec, dir, control)?, None)),
-        }
-    }
-
-    /// Starts the task, and keeps its new mounts if the next one may share them.
-    fn launch(&mut self, spec: &LaunchSpec, dir: &Path, control: &mut Server) -> Result<Task, launch::Error> {
-        let Some(warm) = self.warm.as_mut().filter(|warm| warm.shared.is_none()) else {
-            return launch::launch(spec, dir, self.warm.as_ref(), None, control);
-        };
-        let sources = MountSources::inspect(spec);
-        let task = launch::launch(spec, dir, Some(warm), None, control)?;
-        warm.shared = sources.and_then(|sources| SharedMounts::capture(task.child, dir, sources));
-        Ok(task)
-    }
-
-    /// Supervises a started task and records its result. Returns true if the task has no processes left, no new ones can
-    /// appear, and its preloader, if any, can fork another task.
+    /// Supervises a started task, or the `build` that precedes it, and records its result.
     fn supervise(
         &mut self,
         spec: &LaunchSpec,
         dir: &Path,
         task: Task,
-        preparation: Option<Preparation>,
+        build: Option<Build>,
         resources: Resources,
-    ) -> io::Result<bool> {
-        let Resources { control, progress, mut run, exit } = resources;
-        let started_ms = clock::wall_ms();
-        let started_boot_ms = clock::boot_ms();
-        notify_agent(&format!("started {started_ms}"));
+    ) -> io::Result<()> {
+        let Resources { mut origin, is_reused, meter, control, progress, run, exit } = resources;
+        let start = Start { wall_ms: clock::wall_ms(), boot_ms: clock::boot_ms() };
+        notify_agent(&format!("started {}", start.wall_ms));
+
         let child = task.child.as_raw();
         let mut supervisor = Supervisor::new(spec, task, control, progress, &self.sigchld);
-        if (spec.preload.is_some() || spec.share_sandbox) && self.warm.is_none() && preparation.is_none() {
-            let field = if spec.share_sandbox { "share_sandbox" } else { "preload" };
-            let reason = spec
-                .warm_sandbox_obstacle()
-                .unwrap_or("the sandbox cannot be reused; check for host paths under /tmp or /var/tmp");
-            supervisor.log(&format!("warning: `{field}` has no effect, because {reason}"));
-        }
-        if self.warm.is_none() || preparation.is_some() || !supervisor.exits_within(FAST_PATH_WINDOW) {
+        if !is_reused || !supervisor.exits_within(FAST_PATH_WINDOW) {
             if let Err(error) = supervisor.periodic_check() {
                 // Until the socket is bound, the agent can stop the task only by killing its cgroup.
                 log_line(&format!("cannot bind the control socket; will retry: {error}"));
             }
-            // The child has not been reaped, so its PID is still valid.
-            let written = Process::from_pid(child).and_then(|task| {
-                let shim = self.process;
-                let boot_id = spec.boot_id.clone();
-                let cgroups = spec.cgroups.clone();
-                // No fsync is needed. While the shim is alive, its lock proves that the task started. After a
-                // host crash, the agent relies on the boot ID in its journal instead.
-                run.write_all(
-                    &RunRecord { shim, task, boot_id, cgroups, started_ms, started_boot_ms }.encode(),
-                )
-            });
-            if let Err(error) = written {
-                // Not fatal: a restarted agent can still tell from the shim's lock that the task is running,
-                // and will see its result.
+            if let Err(error) = self.write_run_record(run, spec, child, start) {
+                // A restarted agent can still tell from the shim's lock that the task is running.
                 log_line(&format!("cannot write {RUN_FILE}: {error}"));
             }
             self.channel.into_iter().for_each(fork_server::notify_running);
         }
-        let result = match preparation {
-            Some(preparation) => {
-                prepare_and_run(&mut supervisor, spec, dir, preparation, self.preloader.as_mut())
-            }
+
+        let result = match build {
+            Some(build) => build_and_run(&mut supervisor, spec, dir, build, &mut origin),
             None => supervisor.run(),
         };
-        let mut record = exit_record(spec, result, started_ms, started_boot_ms);
-        record.memory_peak += self.preloader.as_ref().map_or(0, Preloader::memory);
-        if let Some(warm) = &mut self.warm {
-            warm.shared =
-                warm.shared.take().filter(|_| !record.has_survivors).and_then(|shared| shared.release(dir));
-        }
-        write_exit_record(exit, &record, spec)?;
+        let record = exit_record(spec, result, start, meter);
+        write_exit_record(exit, &record)?;
         if record.has_survivors {
             log_line("some of the task's processes survived SIGKILL");
             supervisor.kill_survivors();
-            return Ok(false);
         }
-        let had_no_session = !supervisor.had_exec_session();
-        let Some(preloader) = &mut self.preloader else { return Ok(had_no_session) };
-        let is_intact = supervisor.has_parked_preloader()
-            && matches!(record.outcome, Outcome::Exited(_) | Outcome::Signaled(_))
-            && !record.stopped
-            && !record.oom
-            && self.warm.as_ref().is_some_and(WarmSandbox::has_empty_ipc);
-        // The supervisor may have a thread, and the shim must be single-threaded when it forks.
-        drop(supervisor);
-        Ok(had_no_session && is_intact && preloader.release(spec))
+
+        let (init, spare) = supervisor.finish();
+        self.idle = init.filter(|_| !origin.has_expired()).map(|init| IdleSandbox { init, origin });
+        self.spare = spare;
+        Ok(())
+    }
+
+    /// `child` must not have been reaped. No fsync is needed: while the shim is alive, its lock proves that the task has
+    /// started, and after a host crash, the agent relies on the boot ID in its journal.
+    fn write_run_record(
+        &self,
+        mut file: fs::File,
+        spec: &LaunchSpec,
+        child: i32,
+        start: Start,
+    ) -> io::Result<()> {
+        let record = RunRecord {
+            shim: self.process,
+            task: Process::from_pid(child)?,
+            boot_id: spec.boot_id.clone(),
+            cgroups: spec.cgroups.clone(),
+            started_ms: start.wall_ms,
+            started_boot_ms: start.boot_ms,
+        };
+        file.write_all(&record.encode())
     }
 }
 
-/// Protects the project's bytecode from eviction, or else removes it from the spec. Also returns its build if it is missing
-/// and no other task is compiling it.
-fn lease_bytecode(spec: &mut LaunchSpec) -> Option<(Lease, Option<Build>)> {
-    let sandbox = spec.sandbox.as_mut()?;
-    let dir = sandbox.bytecode.take()?;
-    let lease = Lease::acquire(&spec.bytecode.as_ref()?.entry).ok()?;
-    let build = lease.pending_build().ok()?;
-    sandbox.bytecode = build.is_none().then_some(dir);
-    Some((lease, build.filter(|build| build.lock.try_lock().is_ok())))
+/// When a task started.
+#[derive(Clone, Copy)]
+struct Start {
+    wall_ms: u64,
+    boot_ms: u64,
 }
 
 /// Starts the builder of a cache entry, in a directory of its own.
@@ -313,41 +235,34 @@ fn start_builder(
         .and_then(|()| project.map_or(Ok(()), |project| project.copy(owner)))
         .and_then(|()| symlink(dir.join(PROGRESS_SOCKET), own_dir.join(PROGRESS_SOCKET)))
         .map_err(launch::Error::Files)?;
-    launch::launch(&builder, &own_dir, None, Some(&build.lock), control)
+    launch::launch(&builder, &own_dir, Some(&build.lock), control)
 }
 
-/// Supervises a preparation, publishes its result, and then runs the task. The preparation's exit code never becomes
-/// the task's, where it could count as a success or a skip.
-fn prepare_and_run(
+/// Supervises a build, publishes its result, and then runs the task. The builder's exit code never becomes the task's, where
+/// it could count as a success or a skip.
+fn build_and_run(
     supervisor: &mut Supervisor<'_>,
     spec: &LaunchSpec,
     dir: &Path,
-    preparation: Preparation,
-    preloader: Option<&mut Preloader>,
+    build: Build,
+    origin: &mut Origin,
 ) -> TaskResult {
     let prepared = supervisor.run_preparation();
     let Outcome::Exited(code) = prepared.outcome else { return prepared };
     if prepared.stopped || prepared.has_survivors || spec.cgroups.oom_kills() > 0 {
         return TaskResult { outcome: Outcome::Signaled(libc::SIGKILL), ..prepared };
     }
-    let published = match preparation {
-        Preparation::Environment(build) if code == 0 => {
-            build.publish().map_err(|error| format!("cannot add it to the cache: {error}"))
-        }
-        Preparation::Environment(build) => Err(build.into_failure()),
-        // A task needs no bytecode, and the next one tries again.
-        Preparation::Bytecode(build) if code == 0 => build.publish().or(Ok(())),
-        Preparation::Bytecode(build) => {
-            drop(build);
-            Ok(())
-        }
-        Preparation::Imports => Ok(()),
+
+    let published = if code == 0 {
+        build.publish().map_err(|error| format!("cannot add it to the cache: {error}"))
+    } else {
+        Err(build.into_failure())
     };
-    let started = published.map_err(launch::Error::VenvBuild).and_then(|()| match preloader {
-        Some(preloader) if code == 0 && supervisor.has_parked_preloader() => preloader.fork(spec, dir),
-        Some(preloader) => Err(preloader.failure()),
-        None => launch::launch(spec, dir, None, None, supervisor.control()),
-    });
+    origin.refresh(spec);
+
+    let started = published
+        .map_err(launch::Error::VenvBuild)
+        .and_then(|()| launch::launch(spec, dir, None, supervisor.control()));
     match started {
         Ok(task) => {
             if let Err(error) = update_run_record(task.child.as_raw()) {
@@ -370,7 +285,7 @@ fn update_run_record(pid: i32) -> io::Result<()> {
 }
 
 /// Creates the run's shared directory and fills the working directory.
-fn prepare_files(spec: &LaunchSpec) -> Result<(), launch::Error> {
+fn prepare_files(spec: &LaunchSpec, spare: Option<SpareCopy>) -> Result<(), launch::Error> {
     let users = spec.sandbox.as_ref().and_then(|sandbox| sandbox.owner.zip(sandbox.user));
     if let Some(dir) = &spec.run_dir {
         run_dir::create(dir, spec.needs_run_dir, users.map(|(owner, _)| owner))?;
@@ -378,9 +293,17 @@ fn prepare_files(spec: &LaunchSpec) -> Result<(), launch::Error> {
             run_dir::make_group_writable(dir)?;
         }
     }
+
+    let mut project = spec.project_in(Path::new("."));
+    if let Some((spare, project)) = spare.zip(project.as_mut()) {
+        spare.hand_over(project);
+        run_dir::chown_to(Path::new(WORK_DIR), users.map(|(_, user)| user)).map_err(launch::Error::Files)?;
+    }
+
     let user = users.map(|(_, user)| (user, user));
-    files::write_inline(Path::new(WORK_DIR), &spec.files, user, spec.secrets.as_ref())
-        .and_then(|()| spec.project_in(Path::new(".")).map_or(Ok(()), |project| project.copy(user)))
+    let secrets_mount = spec.has_fixed_paths().then_some(Path::new(SECRETS_IN_SANDBOX));
+    files::write_inline(Path::new(WORK_DIR), &spec.files, user, spec.secrets.as_ref(), secrets_mount)
+        .and_then(|()| project.map_or(Ok(()), |project| project.copy(user)))
         .map_err(launch::Error::Files)?;
 
     if spec.container().is_some_and(|container| container.user.user == 0) {
@@ -403,6 +326,11 @@ pub(crate) fn substitute_secrets(spec: &mut LaunchSpec) -> Result<(), launch::Er
 /// The resources that a supervisor needs. They are created before the task starts, because from then on a
 /// fatal error in the shim would also kill the task.
 struct Resources {
+    origin: Origin,
+    /// True if an earlier task has used the sandbox.
+    is_reused: bool,
+    /// `None` for the first task in its cgroups.
+    meter: Option<MemoryMeter>,
     control: Server,
     progress: ProgressSocket,
     exit: PreallocatedRecord,
@@ -412,39 +340,44 @@ struct Resources {
 }
 
 impl Resources {
-    fn new(spec: &LaunchSpec, warm: Option<&WarmSandbox>) -> io::Result<Resources> {
+    fn new(spec: &LaunchSpec, reused: Option<Origin>) -> io::Result<Resources> {
         let secrets = spec.secrets.as_ref().and_then(|secrets| secrets.values().ok()).unwrap_or_default();
         let here = Path::new(".");
-        let socket = warm.map_or_else(|| socket::bind(here), WarmSandbox::progress_socket)?;
+        let is_reused = reused.is_some();
         let mut control = Server::default();
-        if warm.is_none() {
-            control.listen()?;
-        }
+        let origin = match reused {
+            Some(origin) => origin,
+            None => {
+                control.listen()?;
+                Origin::new(spec, socket::bind(here)?)
+            }
+        };
+
         Ok(Resources {
+            progress: ProgressSocket::new(origin.progress.try_clone()?, here, secrets),
+            origin,
+            is_reused,
+            meter: (spec.slot != spec.name && !spec.cgroups.is_empty())
+                .then(|| MemoryMeter::start(&spec.cgroups)),
             control,
-            progress: ProgressSocket::new(socket, here, secrets),
             exit: PreallocatedRecord::new(Path::new(EXIT_FILE).with_extension("tmp"))?,
             run: format::create(Path::new(RUN_FILE))?,
         })
     }
 }
 
-/// Makes the task's output and then its exit record durable. With `share_sandbox`, neither is synced, and the agent
-/// ignores both after a reboot.
-fn publish_exit_record(exit: PreallocatedRecord, record: &ExitRecord, spec: &LaunchSpec) -> io::Result<()> {
+/// Makes the task's output and then its exit record durable.
+fn publish_exit_record(exit: PreallocatedRecord, record: &ExitRecord) -> io::Result<()> {
     let path = Path::new(EXIT_FILE);
-    if spec.share_sandbox {
-        return exit.publish(record, path).map(drop);
-    }
     fsync::sync_output(Path::new("."));
     fsync::sync_new(&exit.publish(record, path)?, path)
 }
 
 /// Writes the exit record, retrying until the disk has space. While the shim holds its lock, the agent does
 /// not consider the task lost. Gives up if the directory was deleted, since nothing would read the record.
-fn write_exit_record(exit: PreallocatedRecord, record: &ExitRecord, spec: &LaunchSpec) -> io::Result<()> {
+fn write_exit_record(exit: PreallocatedRecord, record: &ExitRecord) -> io::Result<()> {
     let path = Path::new(EXIT_FILE);
-    let mut result = publish_exit_record(exit, record, spec);
+    let mut result = publish_exit_record(exit, record);
     if let Err(error) = &result {
         log_line(&format!("cannot write {EXIT_FILE}; will retry: {error}"));
     }
@@ -459,19 +392,26 @@ fn write_exit_record(exit: PreallocatedRecord, record: &ExitRecord, spec: &Launc
     result
 }
 
-fn exit_record(spec: &LaunchSpec, result: TaskResult, started_ms: u64, started_boot_ms: u64) -> ExitRecord {
+fn exit_record(
+    spec: &LaunchSpec,
+    result: TaskResult,
+    start: Start,
+    meter: Option<MemoryMeter>,
+) -> ExitRecord {
     let cgroups = &spec.cgroups;
     let (memory_peak, cpu_ms) = if cgroups.is_empty() {
-        usage_of_children()
+        result.exit.map_or_else(usage_of_children, |exit| (exit.resident_peak, exit.cpu_ms))
     } else {
-        (cgroups.memory_peak(), cgroups.cpu_us().saturating_sub(spec.earlier_cpu_us) / 1000)
+        let resident_peak = result.exit.map_or(0, |exit| exit.resident_peak);
+        let peak = meter.map_or_else(|| cgroups.memory_peak(), |meter| meter.finish(resident_peak));
+        (peak, cgroups.cpu_us().saturating_sub(spec.earlier_cpu_us) / 1000)
     };
     ExitRecord {
         outcome: result.outcome,
         oom: cgroups.oom_kills() > 0,
-        started_ms: Some(started_ms),
+        started_ms: Some(start.wall_ms),
         finished_ms: clock::wall_ms(),
-        ran_ms: clock::boot_ms().saturating_sub(started_boot_ms),
+        ran_ms: clock::boot_ms().saturating_sub(start.boot_ms),
         memory_peak,
         cpu_ms,
         log_lost: result.log_lost,

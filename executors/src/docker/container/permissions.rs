@@ -110,9 +110,15 @@ impl Writable {
         user.write_passwd(&self.passwd_file(), &self.work())
             .map_err(|source| Error::Make { path: self.passwd_file(), source })?;
         let to_user = self.owner.map(|_| (user.id, user.group));
-        berth_shim::launch::files::write_inline(&self.work(), &staging::file_specs(files), to_user, secrets)
-            .and_then(|()| project.map_or(Ok(()), |project| project.copy(to_user)))
-            .map_err(|source| Error::Make { path: self.work(), source })?;
+        berth_shim::launch::files::write_inline(
+            &self.work(),
+            &staging::file_specs(files),
+            to_user,
+            secrets,
+            None,
+        )
+        .and_then(|()| project.map_or(Ok(()), |project| project.copy(to_user)))
+        .map_err(|source| Error::Make { path: self.work(), source })?;
         let Some(run) = &self.run else { return Ok(()) };
         run_dir::create(run, self.needs_run, self.owner)?;
         if self.supplementary_group(user).is_some() {

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use berth_shim::cgroup::CgroupSet;
 use berth_shim::record::{LaunchSpec, SandboxSpec, VolumeSpec};
-use berth_shim::{DEFAULT_PATH, OUTPUT_FILE, PROGRESS_SOCKET, SOCKET_IN_SANDBOX, TMP_DIR, WORK_DIR};
+use berth_shim::{
+    DEFAULT_PATH, OUTPUT_FILE, PROGRESS_SOCKET, SANDBOX_DIR, SOCKET_IN_SANDBOX, TMP_DIR, WORK_DIR,
+};
 use berth_types::assignment::TRANSFER_DIR;
 use berth_types::job_spec::{CAPABILITIES, Network};
 
@@ -29,6 +31,7 @@ impl Launcher {
     pub(super) fn build_spec(
         &self,
         launch: &Launch,
+        slot: &str,
         container: Option<&ContainerPlan<'_>>,
     ) -> Result<LaunchSpec, Error> {
         let transfer = &self.host.config.transfer_program;
@@ -74,7 +77,7 @@ impl Launcher {
         if !launch.params.volumes.is_empty() && !has_users {
             return Err(Error::no_sandbox("volumes require a root agent and"));
         }
-        let (network, no_network) = self.network(launch)?;
+        let (network, no_network) = self.network(launch, slot)?;
         let volumes = launch.params.volumes.iter().map(|volume| {
             let source = volumes::open(&config.volumes, volume, launch, container.map(ContainerPlan::owner))
                 .map_err(|error| Error::Refused(error.to_string()))?;
@@ -89,7 +92,6 @@ impl Launcher {
             no_network,
             upload: upload.clone(),
             venv: None,
-            bytecode: None,
             resolv_conf: network
                 .as_ref()
                 .and(self.host.isolation.networks.as_ref())
@@ -154,9 +156,9 @@ impl Launcher {
             // A transfer only reads the upload.
             project: project.filter(|_| launch.params.program != executor::Program::Transfer),
             venv: None,
-            bytecode: None,
-            preload: None,
-            share_sandbox: launch.params.runtime.share_sandbox,
+            preloader: None,
+            slot: slot.to_owned(),
+            may_reuse_slot: false,
             secrets: None,
             cgroups: CgroupSet::default(),
             earlier_cpu_us: 0,
@@ -169,21 +171,19 @@ impl Launcher {
         };
         if let executor::Program::Python { python, .. } = &launch.params.program {
             self.host.python.prepare(launch, python, upload.as_deref(), &mut spec)?;
-            spec.preload = python::preload_spec(launch, python, &spec, config.secrets.root());
         }
         Ok(spec)
     }
 
     /// Selects the task's network. Returns the path of its private network namespace, if any, and whether
     /// networking is disabled. `(None, false)` means the host network.
-    fn network(&self, launch: &Launch) -> Result<(Option<PathBuf>, bool), Error> {
+    fn network(&self, launch: &Launch, slot: &str) -> Result<(Option<PathBuf>, bool), Error> {
         let isolation = &self.host.isolation;
         let tenant = &launch.params.labels.tenant;
         let private = || match &isolation.networks {
             Some(networks) => {
-                let user = launch.user().unwrap_or_default();
                 let virtual_ip = launch.instance_name().map(|name| name.virtual_ip);
-                networks.acquire(&launch.name, tenant, user, virtual_ip).map(Some).map_err(Error::Network)
+                networks.acquire(slot, tenant, virtual_ip).map(Some).map_err(Error::Network)
             }
             None => Ok(None),
         };
@@ -218,6 +218,7 @@ fn environment(
     } else {
         (format!("{dir}/{PROGRESS_SOCKET}"), format!("{dir}/{TMP_DIR}"))
     };
+    let dir = if has_sandbox && container.is_none() { SANDBOX_DIR } else { dir };
     let own = [
         ("BERTH_OUTPUT", format!("{dir}/{OUTPUT_FILE}")),
         ("BERTH_SOCK", socket.clone()),

@@ -1,7 +1,7 @@
-"""The preloader: imports modules once, and then forks one task after another, inside a warm sandbox.
+"""The preloader: imports modules once, and then forks the tasks of its slot, one after another.
 
-The arguments are the directory of the tasks' script, and the modules. `berth_shim::preload` describes the
-protocol on stdin.
+The arguments are the directory of the tasks' script, and the modules. `shim/src/sandbox/init/preloader.rs`
+describes the protocol on stdin.
 """
 
 import _signal
@@ -12,6 +12,11 @@ import os
 import sys
 
 DESCRIPTOR_BYTES = 4
+PR_SET_DUMPABLE = 4
+# The SDK preloads these without being asked, so a problem with them must not fail a task.
+DEFAULT_PACKAGES = ("berth", "numpy", "pandas", "pyarrow")
+PROJECT_DIRECTORIES = ("/berth/files/", "/berth/task/")
+RUNTIME_DIRECTORY = "/berth/files/.berth/"
 # The classes of random number generators, by module.
 GENERATORS = {"random": ["Random"], "numpy.random": ["Generator", "RandomState"]}
 # Each fork seeds these global generators again. Those of the standard library do so by themselves.
@@ -27,8 +32,13 @@ def warn(message):
 
 
 def descriptors():
-    paths = (f"/proc/self/fd/{number}" for number in os.listdir("/proc/self/fd"))
+    """Returns what the descriptors other than the standard streams refer to."""
+    paths = (f"/proc/self/fd/{number}" for number in os.listdir("/proc/self/fd") if int(number) > 2)
     return {os.readlink(path) for path in paths if os.path.lexists(path)}
+
+
+def has_threads():
+    return "threading" in sys.modules and sys.modules["threading"].active_count() > 1
 
 
 def native_threads():
@@ -52,21 +62,34 @@ def has_children():
     return True
 
 
-def import_checked(name):
+def project_modules():
+    for name, module in list(sys.modules.items()):
+        file = str(vars(module).get("__file__")) if type(module) is type(sys) else ""
+        if file.startswith(PROJECT_DIRECTORIES) and not file.startswith(RUNTIME_DIRECTORY):
+            yield name
+
+
+def import_checked(name, looked_up):
     before, temporary = descriptors(), set(os.listdir("/tmp"))
     __import__(name)
     opened = sorted(descriptors() - before)
-    if "threading" in sys.modules and sys.modules["threading"].active_count() > 1:
-        raise UnsafeToFork("starts a thread")
+
+    if own := list(project_modules()):
+        cause = "is" if name in own else f"imports `{own[0]}`, which is"
+        raise UnsafeToFork(f"{cause} part of the project, and only installed packages can be preloaded")
+    if has_threads():
+        raise UnsafeToFork("starts a thread when it is imported")
     if has_children():
-        raise UnsafeToFork("starts a process")
+        raise UnsafeToFork("starts a process when it is imported")
     if any(target.startswith("socket:") for target in opened):
-        raise UnsafeToFork("opens a socket")
+        raise UnsafeToFork("opens a socket when it is imported")
     if files := [target for target in opened if target.startswith("/") and not target.startswith("/dev/")]:
-        warn(f"`{name}` keeps {files[0]} open, and all tasks share its position; do not preload it")
-    # Hidden entries are caches, because /tmp is also the home directory.
-    if created := [entry for entry in set(os.listdir("/tmp")) - temporary if not entry.startswith(".")]:
-        warn(f"`{name}` has created /tmp/{min(created)}, which tasks do not see; do not preload it")
+        raise UnsafeToFork(f"keeps {files[0]} open")
+    if own := [key for key in looked_up if key.startswith("BERTH_") and not key.startswith("BERTH_PARAM_")]:
+        raise UnsafeToFork(f"reads {own[0]} when it is imported")
+
+    if created := set(os.listdir("/tmp")) - temporary:
+        warn(f"`{name}` has created /tmp/{min(created)}, which later tasks do not see; do not preload it")
 
 
 def shared_generators():
@@ -77,121 +100,87 @@ def shared_generators():
         yield from (f"{name}.{key}" for key, value in variables.items() if id(type(value)) in kinds)
 
 
-def has_project_modules():
-    files = (str(vars(module).get("__file__")) for module in sys.modules.values() if type(module) is type(sys))
-    return any(file.startswith("/berth/files/") and "/.berth/" not in file for file in files)
-
-
-def import_all(modules, channel):
-    """Returns the unset environment variables that the modules looked up, each with its module.
-
-    The key `None` stands for a module that has listed all variables.
-    """
-    missing, environ = {}, type(os.environ)
-    lookup, listing = environ.__getitem__, environ.__iter__
-
-    def recording_listing(self):
-        missing.setdefault(None, name)
-        return listing(self)
+def import_all(modules):
+    """Returns the message for the init."""
+    looked_up, environ = [], type(os.environ)
+    lookup = environ.__getitem__
 
     def recording_lookup(self, key):
-        try:
-            return lookup(self, key)
-        except KeyError:
-            missing.setdefault(os.fsdecode(key), name)
-            raise
+        looked_up.append(os.fsdecode(key))
+        return lookup(self, key)
 
-    environ.__getitem__, environ.__iter__ = recording_lookup, recording_listing
-    try:
-        for name in modules:
-            import_checked(name)
-    except UnsafeToFork as error:
-        message = f"`{name}` {error} when it is imported, so it is unsafe to fork; remove it from `preload`"
-    except BaseException as error:
-        sys.excepthook(*sys.exc_info())
-        message = f"importing `{name}` raised {type(error).__name__}: {error}"
-    else:
-        environ.__getitem__, environ.__iter__ = lookup, listing
+    environ.__getitem__ = recording_lookup
+    for name in modules:
+        try:
+            import_checked(name, looked_up)
+        except BaseException as error:
+            if name.partition(".")[0] in DEFAULT_PACKAGES:
+                return "declined"
+            if isinstance(error, UnsafeToFork):
+                return f"failed `{name}` {error}; remove it from `preload`"
+            sys.excepthook(*sys.exc_info())
+            return f"failed importing `{name}` raised {type(error).__name__}: {error}"
+    environ.__getitem__ = lookup
+
+    if any(name.partition(".")[0] not in DEFAULT_PACKAGES for name in modules):
         for generator in sorted(set(shared_generators()) - RESEEDED):
             warn(f"`{generator}` is preloaded, so it gives every task the same random numbers unless it is seeded")
-        return missing
-    close_output()
-    report(channel, 1, message)
-    os._exit(1)
+    return "ready"
 
 
-def close_output():
-    # Stdin is /dev/null.
-    os.dup2(0, 1)
-    os.dup2(0, 2)
+def load_libc():
+    """Returns `None` if the interpreter was built without `ctypes`."""
+    try:
+        import ctypes
 
-
-def report(channel, code, message=""):
-    status = (b"e" if code >= 0 else b"s") + abs(code).to_bytes(4, "little")
-    channel.sendall(status + message[:900].encode(errors="replace"))
+        return ctypes.PyDLL(None)
+    except Exception:
+        return None
 
 
 def serve(channel):
     """Forks a task for each request. Returns only in a fork, with the descriptors of the request."""
-    # The modules' own handlers are for the tasks.
-    handlers = {n: _signal.signal(n, _signal.SIG_DFL) for n in (_signal.SIGTERM, _signal.SIGCHLD)}
-    code = 0
+    # Signals and the modules' handlers are for the tasks.
+    mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals())
+    on_child = _signal.signal(_signal.SIGCHLD, _signal.SIG_DFL)
+    channel.send(b"ready")
+
     while True:
-        report(channel, code)
-        (stop_signal, main_only), [(_, _, data)], *_ = channel.recvmsg(2, _socket.CMSG_SPACE(3 * DESCRIPTOR_BYTES))
+        _, [(_, _, data)], *_ = channel.recvmsg(1, _socket.CMSG_SPACE(3 * DESCRIPTOR_BYTES))
         received = memoryview(data).cast("i").tolist()
-        _signal.pthread_sigmask(_signal.SIG_BLOCK, [_signal.SIGTERM])
         if (task := os.fork()) == 0:
-            for number, handler in handlers.items():
-                _signal.signal(number, handler or _signal.SIG_DFL)
-            _signal.pthread_sigmask(_signal.SIG_UNBLOCK, [_signal.SIGTERM])
+            channel.send(b"forked %d" % os.getpid())
+            _signal.signal(_signal.SIGCHLD, on_child or _signal.SIG_DFL)
+            _signal.pthread_sigmask(_signal.SIG_SETMASK, mask)
             return received
+
         if native_threads():
             os.write(received[1], b"berth: warning: a preloaded module has native threads, which this task lacks; ")
             os.write(received[1], b"if it hangs, remove that module from `preload`\n")
         for descriptor in received:
             os.close(descriptor)
-        # PID -1 selects all other processes in the sandbox.
-        code = wait(task, stop_signal, task if main_only else -1)
+
+        _, status, usage = os.wait4(task, 0)
+        cpu_ms = 1000 * (usage.ru_utime + usage.ru_stime)
+        channel.send(b"exited %d %d %d" % (os.waitstatus_to_exitcode(status), 1024 * usage.ru_maxrss, cpu_ms))
 
 
-def wait(task, stop_signal, recipients):
-    """Acts as the task's init: SIGTERM is the request to stop it."""
-
-    def stop(*_):
-        _signal.signal(_signal.SIGTERM, _signal.SIG_IGN)
-        try:
-            os.kill(recipients, stop_signal)
-        except ProcessLookupError:
-            pass
-
-    _signal.signal(_signal.SIGTERM, stop)
-    _signal.pthread_sigmask(_signal.SIG_UNBLOCK, [_signal.SIGTERM])
-    status = os.waitpid(task, 0)[1]
-    _signal.pthread_sigmask(_signal.SIG_BLOCK, [_signal.SIGTERM])
-    return os.waitstatus_to_exitcode(status)
-
-
-def become_task(stdout, stderr, request, missing):
+def become_task(stdout, stderr, request):
     """Gives the fork what a new process would have. Returns the interpreter's arguments after `-u`."""
     os.setsid()
     for descriptor, standard in ((stdout, 1), (stderr, 2)):
         os.dup2(descriptor, standard)
         os.close(descriptor)
+
     with open(request, "rb") as file:
         directory, length, *strings = map(os.fsdecode, file.read().split(b"\0")[:-1])
-    variables = dict(entry.split("=", 1) for entry in strings[int(length) :])
-    for name in sorted(variables.keys() & missing.keys()):
-        sys.exit(
-            f"berth: `{missing[name]}` reads {name} when it is imported, but preloaded modules get neither "
-            "secrets nor BERTH_ variables; remove it from `preload`"
-        )
-    secrets = [name for name in variables if name not in os.environ and not name.startswith("BERTH_")]
-    if secrets and None in missing:
-        warn(f"`{missing[None]}` listed the environment when it was preloaded, and did not see {min(secrets)}")
-    os.environ.update(variables)
+    # The preloader already has the other variables, and its modules may have changed them.
+    os.environ.update(entry.split("=", 1) for entry in strings[int(length) :] if entry.startswith("BERTH_"))
     os.chdir(directory)
-    sys.path_importer_cache.clear()
+
+    for path in list(sys.path_importer_cache):
+        if not path.startswith((sys.prefix, sys.base_prefix)):
+            del sys.path_importer_cache[path]
     for module in ("numpy.random", "torch"):
         if module in sys.modules:
             sys.modules[module].seed()
@@ -221,6 +210,57 @@ def run(arguments):
     exec(code, vars(module))
 
 
+def objects_with_finalizers():
+    """Returns the objects that would run code when they are destroyed, except for the frozen ones."""
+    objects = gc.get_objects()
+    kinds = {id(type(value)): type(value) for value in objects}
+    finalized = {key for key, kind in kinds.items() if hasattr(kind, "__del__")}
+    candidates = (value for value in objects if id(type(value)) in finalized)
+    return [value for value in candidates if type(value).__module__ != "_io" or not is_closed(value)]
+
+
+def may_need_finalization(modules):
+    """Returns whether a preloaded object might hold a task's data until it is destroyed."""
+    if all(name.partition(".")[0] in DEFAULT_PACKAGES for name in modules):
+        return False
+    # The only open files are the standard streams.
+    harmless = ("_io", "_socket", "builtins", *DEFAULT_PACKAGES)
+    return any(type(value).__module__.partition(".")[0] not in harmless for value in objects_with_finalizers())
+
+
+def is_closed(file):
+    try:
+        return file.closed
+    except ValueError:
+        # The file has been detached from its buffer.
+        return True
+
+
+def exit_early(libc, preloaded_modules, preloaded_descriptors):
+    """Exits with 0 without destroying the preloaded objects, which can take longer than the task.
+
+    Returns instead if the task has left anything that the interpreter's own exit might still write.
+    """
+    if "threading" in sys.modules:
+        sys.modules["threading"]._shutdown()
+    atexit._run_exitfuncs()
+
+    has_own_streams = sys.stdout is not sys.__stdout__ or sys.stderr is not sys.__stderr__
+    try:
+        if has_own_streams or has_threads() or descriptors() - preloaded_descriptors or objects_with_finalizers():
+            return
+
+        # The types of extension modules can have destructors that Python does not show.
+        for name in ["__main__", *(sys.modules.keys() - preloaded_modules)]:
+            sys.modules.pop(name, None)
+        gc.collect()
+        sys.stdout.flush()
+        sys.stderr.flush()
+    except Exception:
+        return
+    libc.exit(0)
+
+
 def main():
     channel = _socket.socket(fileno=os.dup(0))
     with open(os.devnull, "r+b") as null:
@@ -228,16 +268,37 @@ def main():
     script_directory, *modules = sys.argv[1:]
     del sys.argv[1:]
     sys.path[:] = [path or script_directory for path in sys.path]
-    missing = import_all(modules, channel)
-    close_output()
+
+    gc.disable()
+    libc = load_libc()
+    if (message := import_all(modules) if libc else "declined") != "ready":
+        channel.send(message[:900].encode(errors="replace"))
+        # The init must read the message before it sees this process exit.
+        channel.recv(1)
+        os._exit(1)
+    needs_finalization = may_need_finalization(modules)
     # Otherwise, the garbage collector of each task would copy every page with an object.
     gc.freeze()
-    if has_project_modules():
-        # Frozen modules are not finalized, and the project's may rely on that to flush a file.
-        atexit.register(gc.unfreeze)
+    gc.enable()
+
+    # Let go of the first task's streams and directory, and keep all tasks out of this process's memory.
+    libc.fflush(None)
+    os.dup2(0, 1)
+    os.dup2(0, 2)
+    os.chdir("/")
+    preloaded = set(sys.modules), descriptors()
+    libc.prctl(PR_SET_DUMPABLE, 0, 0, 0, 0)
+
     request = serve(channel)
     channel.close()
-    run(become_task(*request, missing))
+    libc.prctl(PR_SET_DUMPABLE, 1, 0, 0, 0)
+    try:
+        run(become_task(*request))
+        if not needs_finalization:
+            exit_early(libc, *preloaded)
+    finally:
+        # The interpreter would not finalize a file that a frozen object refers to.
+        gc.unfreeze()
 
 
 main()

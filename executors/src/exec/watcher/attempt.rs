@@ -11,8 +11,8 @@ use berth_shim::process::Pidfd;
 use berth_shim::supervisor::control::{Client, Request};
 use berth_types::time::{Millis, Timestamp};
 
-use crate::exec::idle_shims::ReusableShim;
 use crate::exec::recovery;
+use crate::exec::slots::ReusableShim;
 
 /// Extra time after the grace period for the shim to stop a task, before the agent kills the task directly.
 const SHIM_STOP_TIMEOUT: Duration = Duration::from_secs(5);

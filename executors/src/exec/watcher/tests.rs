@@ -43,7 +43,8 @@ fn test_host() -> Host {
         containers: Default::default(),
         stuck: Default::default(),
         fork_server: None,
-        idle_shims: Default::default(),
+        slots: Default::default(),
+        launches: crate::exec::LaunchQueue::new(1),
     }
 }
 

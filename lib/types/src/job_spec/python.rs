@@ -23,7 +23,7 @@ pub struct Python {
     pub dependencies: Option<String>,
     /// `None` uses the node's default.
     pub index: Option<PackageIndex>,
-    /// Modules that are imported once, by a process from which the tasks of a run are forked (`docs/adr/0154`).
+    /// Modules that are imported once, by a process from which the tasks of a run are forked (`docs/adr/0168`).
     pub preload: Vec<String>,
 }
 

@@ -39,19 +39,20 @@ impl Drop for CleanupGuard {
 }
 
 #[test]
-fn array_tasks_use_warm_sandbox_and_allow_huge_pages() -> Result<()> {
+fn array_tasks_reuse_slots_and_allow_huge_pages() -> Result<()> {
     if !require_root() {
         return Ok(());
     }
-    // Avoid /tmp, because tasks that mount a directory under it do not get a warm (reused) sandbox.
-    let dir = tempfile::tempdir_in("/run")?;
-    // The task checks that it runs in a warm (reused) sandbox, which is the only case in which its parent
-    // process is outside its PID namespace.
+    let dir = tempfile::tempdir()?;
+    // The first task of a slot has PID 2.
     let spec = "{ apiVersion: berth/v1, kind: Job, name: a, tasks: [{ name: each, count: 20, resources: { cpu: 1, memory: 16Mi }, \
-                exec: { command: [sh, -c, 'test $PPID = 0 && ! grep THP_enabled:.0 /proc/self/status'] } }] }";
+                exec: { command: [sh, -c, 'read pid rest < /proc/self/stat; test $pid = 2 || echo reused-$PPID; ! grep THP_enabled:.0 /proc/self/status'] } }] }";
     fs::write(dir.path().join("a.yaml"), spec)?;
     let output = programs::command("berth").args(["dev", "--run"]).arg(dir.path().join("a.yaml")).output()?;
-    ensure!(output.status.success(), "{output:?}");
+    ensure!(
+        output.status.success() && String::from_utf8_lossy(&output.stdout).contains("reused-1"),
+        "{output:?}"
+    );
     Ok(())
 }
 

@@ -7,11 +7,11 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use super::{MountOp, RootKind, Rootfs};
+use super::{MountOp, Rootfs};
 use crate::record::{LaunchSpec, SandboxSpec, VolumeSpec};
 use crate::sandbox::idmap::{DetachedMount, UserNamespace};
 use crate::sandbox::ids::Owner;
-use crate::sandbox::passwd::{PASSWD, PasswdCopy};
+use crate::sandbox::passwd::{self, PASSWD};
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const HOSTS: &str = "/etc/hosts";
@@ -26,24 +26,22 @@ pub(super) enum Phase {
 
 pub(super) struct Plan {
     at: PathBuf,
-    pub(super) kind: RootKind,
     /// The directories that the plan creates.
     created: BTreeSet<PathBuf>,
     pub(super) root: Rootfs,
 }
 
 impl Plan {
-    pub(super) fn new(at: &Path, kind: RootKind) -> io::Result<Plan> {
+    pub(super) fn new(at: &Path) -> io::Result<Plan> {
         let root = Rootfs {
             at: c_string(at)?,
-            passwd: None,
             read_only: Vec::new(),
             writable_mount_points: Vec::new(),
             writable: Vec::new(),
             devices: Vec::new(),
             visible: Vec::new(),
         };
-        Ok(Plan { at: at.to_owned(), kind, created: BTreeSet::from(["/".into()]), root })
+        Ok(Plan { at: at.to_owned(), created: BTreeSet::from(["/".into()]), root })
     }
 
     /// Returns the host path of a sandbox path while the root file system is being assembled.
@@ -146,7 +144,7 @@ impl Plan {
             return Ok(());
         }
         let copy = dir.join("users");
-        self.root.passwd = Some(PasswdCopy::create(&copy, user, spec)?);
+        passwd::write_copy(&copy, user, spec)?;
         self.file(Path::new(PASSWD))?;
         self.bind(&copy, Path::new(PASSWD), Phase::ReadOnly)
     }
@@ -200,15 +198,6 @@ impl Plan {
         self.phase(phase).push(op);
         self.root.visible.push(at.to_owned());
         Ok(())
-    }
-
-    /// Bind-mounts a path that belongs to one attempt. Does nothing for a warm (reusable) sandbox, where the
-    /// mount point stays empty.
-    pub(super) fn bind_per_task(&mut self, from: &Path, at: &Path, phase: Phase) -> io::Result<()> {
-        match self.kind {
-            RootKind::OneTask => self.bind(from, at, phase),
-            RootKind::WarmSandbox => Ok(()),
-        }
     }
 
     /// Mounts a host file or directory read-only at the same path. A symlink is recreated, and its target is

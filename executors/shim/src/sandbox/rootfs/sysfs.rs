@@ -22,7 +22,7 @@ const PROCESSOR_DIRS: [&str; 3] =
 const MASKED_DIRS: [&str; 2] = ["/sys/firmware", "/sys/devices/virtual/powercap"];
 
 /// Returns the cgroups that have a task's limits, each with its mount point in the sandbox.
-pub(super) fn cgroup_mounts(cgroups: &CgroupSet) -> Vec<(&Path, PathBuf)> {
+fn cgroup_mounts(cgroups: &CgroupSet) -> Vec<(&Path, PathBuf)> {
     if cgroups.v1.is_empty() {
         return cgroups.unified.iter().map(|cgroup| (cgroup.as_path(), CGROUP_DIR.into())).collect();
     }
@@ -59,7 +59,7 @@ impl Plan {
 
         for (cgroup, at) in cgroup_mounts(cgroups) {
             self.root.read_only.push(MountOp::Dir(self.staged_path(&at)?));
-            self.bind_per_task(cgroup, &at, Phase::ReadOnly)?;
+            self.bind(cgroup, &at, Phase::ReadOnly)?;
         }
 
         if cgroups.v1.is_empty() {

@@ -1,13 +1,13 @@
 //! The private `/tmp`, `/proc` and `/dev` of a task.
 
-use std::ffi::{CStr, CString};
+use std::ffi::CString;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::mount::MsFlags;
 
+use super::MountOp;
 use super::plan::{Phase, Plan, c_string};
-use super::{MountOp, RootKind};
 
 /// `/proc` files that expose or control the whole host. They are masked with `/dev/null`.
 const MASKED: [&str; 7] =
@@ -30,10 +30,15 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
 
 pub(super) const DATA_ONLY_FLAGS: MsFlags =
     MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
-pub(super) const TMP: &str = "/tmp";
-pub(super) const SHARED_MEMORY: &str = "/dev/shm";
+pub(crate) const TMP: &str = "/tmp";
+pub(crate) const SHARED_MEMORY: &str = "/dev/shm";
 
-pub(super) fn shared_memory(at: CString) -> MountOp {
+/// Mounts an empty `/dev/shm` in this process's root directory.
+pub(crate) fn mount_shared_memory() -> io::Result<()> {
+    Ok(shared_memory(CString::new(SHARED_MEMORY)?).apply()?)
+}
+
+fn shared_memory(at: CString) -> MountOp {
     MountOp::Mount { kind: c"tmpfs", at, flags: DATA_ONLY_FLAGS, options: c"mode=1777" }
 }
 
@@ -54,23 +59,11 @@ impl Plan {
     /// Mounts a private `/tmp`, `/dev/shm` and `/proc`. `/tmp` is backed by the attempt's `tmp` directory,
     /// and the host-wide entries of `/proc` are masked.
     pub(super) fn private_file_systems(&mut self, tmp: &Path) -> io::Result<()> {
-        let options = match self.kind {
-            RootKind::OneTask => {
-                let at = self.writable_mount_point(Path::new(TMP))?;
-                self.root.read_only.push(MountOp::Bind { from: c_string(tmp)?, at });
-                let at = self.writable_mount_point(Path::new(SHARED_MEMORY))?;
-                self.root.read_only.push(shared_memory(at));
-                c""
-            }
-            RootKind::WarmSandbox => {
-                self.dir(Path::new(TMP))?;
-                self.dir(Path::new(SHARED_MEMORY))?;
-                // Hide the init process of a warm sandbox. It is in the host's network namespace, which
-                // `/proc/1/net` would expose.
-                c"hidepid=ptraceable"
-            }
-        };
-        self.proc(options)
+        let at = self.writable_mount_point(Path::new(TMP))?;
+        self.root.read_only.push(MountOp::Bind { from: c_string(tmp)?, at });
+        let at = self.writable_mount_point(Path::new(SHARED_MEMORY))?;
+        self.root.read_only.push(shared_memory(at));
+        self.proc()
     }
 
     fn writable_mount_point(&mut self, path: &Path) -> io::Result<CString> {
@@ -87,10 +80,10 @@ impl Plan {
         self.dir(Path::new(SHARED_MEMORY))
     }
 
-    pub(super) fn proc(&mut self, options: &'static CStr) -> io::Result<()> {
+    pub(super) fn proc(&mut self) -> io::Result<()> {
         let proc = Path::new("/proc");
         let at = self.writable_mount_point(proc)?;
-        self.root.read_only.push(MountOp::Mount { kind: c"proc", at, flags: DATA_ONLY_FLAGS, options });
+        self.root.read_only.push(MountOp::Mount { kind: c"proc", at, flags: DATA_ONLY_FLAGS, options: c"" });
         self.mask_proc_files(&MASKED)?;
         for name in READ_ONLY {
             let path = proc.join(name);

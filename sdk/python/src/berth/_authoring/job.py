@@ -21,6 +21,7 @@ from .._runtime import CALL_FILE, DIRECTORY, SKIP_EXIT_CODE
 from .._spec import Job, as_text
 from .._task import secret_variable
 from .._values import to_line
+from . import preload
 from .call import Call, closure_cells
 from .graph import Graph, Node, Reached, to_templates
 from .guard import guarded
@@ -110,8 +111,8 @@ class FunctionJob(Job):
             settings = {"secrets": secrets, "serializer": entry.pop("serializer", None)}
             if settings["serializer"] not in (None, "pickle"):
                 raise GraphError(f"the `serializer` of `{node.name}` can only be 'pickle'")
+            settings["has_preload"] = "preload" in {**self._python, **entry.get("python", {}), **entry}
             self._add_program(entry, node.call.function)
-            settings["has_preload"] = bool(entry.get("python", {}).get("preload"))
             entry["files"] = {
                 **entry.get("files", {}),
                 **node.call.files,
@@ -172,8 +173,10 @@ class FunctionJob(Job):
             entry[executor] = {**entry[executor], "command": command}
             return
         python = _python_settings(entry, self._python)
-        if python.get("preload"):
-            python["preload"] = [*_as_list(python["preload"]), "berth._runtime", "berth._decorators"]
+        if "preload" not in python:
+            python["preload"] = [*preload.leading_libraries(function.__module__), *preload.RUNTIME]
+        elif modules := python.pop("preload"):
+            python["preload"] = [*_as_list(modules), *preload.RUNTIME]
         if self._file and self._file.is_relative_to(self._root):
             manifest = _project.manifest(self._file, _project.find_project(self._file), self._root)
             # These are the default.
@@ -188,7 +191,7 @@ def replayed_function(jobs: Sequence[Job], call: Mapping[str, Any], captured: Ma
     if len(graphs) != 1:
         raise GraphError(
             f"importing `{call['module']}` defined {len(graphs)} jobs named `{call['job']}`; "
-            "define the job exactly once, outside `if __name__ == '__main__':`, and do not preload its module"
+            "define the job exactly once, outside `if __name__ == '__main__':`"
         )
     node = graphs[0].nodes.get(os.environ["BERTH_TASK"])
     if not node or not node.call or node.call.function.__qualname__ != call["function"]:

@@ -1,0 +1,143 @@
+//! Finds what a finished task has left in its namespaces. Nothing is cleaned up for the next task: any leftover ends the slot,
+//! and so does any error. See proc(5).
+
+use std::fs::{self, Permissions};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::Path;
+
+use nix::sched::{CpuSet, sched_getaffinity};
+use nix::sys::statvfs::statvfs;
+use nix::unistd::{Pid, geteuid, getpid};
+
+use super::preloader::Preloader;
+use super::{Settings, has_children};
+use crate::sandbox::rootfs::SHARED_MEMORY;
+use crate::sys;
+
+const NET_DIR: &str = "/proc/self/net";
+/// The counters in `snmp` that any traffic with a lasting effect raises. That of TCP includes IPv6.
+const PACKET_COUNTERS: [&str; 3] = ["InReceives", "OutRequests", "OutSegs"];
+/// The positions of `nice`, `rt_priority` and `policy` in `stat`, after the program's name.
+const SCHEDULING_FIELDS: [usize; 3] = [16, 37, 38];
+
+#[derive(Debug)]
+pub(super) struct Leftovers {
+    /// The root directory of the namespace's POSIX message queues.
+    message_queues: Option<OwnedFd>,
+    has_own_network: bool,
+    /// The init's original attributes, if it has the same user as its tasks.
+    attributes: Option<Attributes>,
+    /// In that case, its tasks also own `/dev/pts`.
+    terminal_modes: [Option<Permissions>; 2],
+}
+
+impl Leftovers {
+    pub(super) fn new(message_queues: Option<OwnedFd>, settings: Settings<'_>) -> Leftovers {
+        let attributes = if geteuid().is_root() { None } else { Attributes::of(getpid()) };
+        Leftovers {
+            message_queues,
+            has_own_network: settings.has_own_network,
+            attributes,
+            terminal_modes: terminal_modes(),
+        }
+    }
+
+    /// The kernel frees a namespace in the background, and until then its queues would count against their user's limit.
+    pub(super) fn remove_message_queues(&self) {
+        for queue in self.list_message_queues().into_iter().flatten().flatten() {
+            let _ = fs::remove_file(queue.path());
+        }
+    }
+
+    fn list_message_queues(&self) -> Option<fs::ReadDir> {
+        fs::read_dir(format!("/proc/self/fd/{}", self.message_queues.as_ref()?.as_raw_fd())).ok()
+    }
+
+    fn has_no_ipc_objects(&self) -> bool {
+        // The next task gets another `/dev/shm`, but an idle slot would keep this one's memory.
+        statvfs(SHARED_MEMORY).is_ok_and(|found| found.blocks_free() == found.blocks())
+            && self.list_message_queues().is_some_and(|mut queues| queues.next().is_none())
+            && sys::has_no_system_v_objects()
+    }
+
+    /// Returns true if the task has left no process, IPC object, socket or connection, and has changed nothing that it shares
+    /// with the next.
+    pub(super) fn are_absent(&self, preloader: Option<&Preloader>) -> bool {
+        let is_init_unchanged = geteuid().is_root()
+            || (self.attributes.is_some()
+                && self.attributes == Attributes::of(getpid())
+                && self.terminal_modes == terminal_modes());
+        let is_alone = match preloader {
+            Some(preloader) => count_processes() == Some(2) && preloader.is_unchanged(),
+            None => !has_children(),
+        };
+
+        let own_sockets = if preloader.is_some() { 2 } else { 0 };
+        let is_network_unused = || {
+            count_sockets().is_some_and(|count| count <= own_sockets)
+                && !has_carried_packets(Path::new(NET_DIR))
+        };
+        is_init_unchanged
+            && is_alone
+            && self.has_no_ipc_objects()
+            && (!self.has_own_network || is_network_unused())
+    }
+}
+
+/// What a process passes on to its children, and another process of the same user can change.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Attributes {
+    limits: String,
+    oom_score: String,
+    scheduling: Vec<String>,
+    processors: Option<CpuSet>,
+    io_priority: i64,
+}
+
+impl Attributes {
+    pub(super) fn of(pid: Pid) -> Option<Attributes> {
+        let read = |name| fs::read_to_string(format!("/proc/{pid}/{name}")).ok();
+        let stat = read("stat")?;
+        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+
+        Some(Attributes {
+            limits: read("limits")?,
+            oom_score: read("oom_score_adj")?,
+            scheduling: SCHEDULING_FIELDS
+                .iter()
+                .filter_map(|at| fields.get(*at))
+                .map(ToString::to_string)
+                .collect(),
+            processors: sched_getaffinity(pid).ok(),
+            io_priority: sys::io_priority(pid.as_raw()),
+        })
+    }
+}
+
+fn terminal_modes() -> [Option<Permissions>; 2] {
+    ["/dev/pts", "/dev/pts/ptmx"].map(|path| Some(fs::metadata(path).ok()?.permissions()))
+}
+
+fn count_processes() -> Option<usize> {
+    let is_process =
+        |entry: &fs::DirEntry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit);
+    Some(fs::read_dir("/proc").ok()?.flatten().filter(is_process).count())
+}
+
+/// Counts the sockets of all protocols except netlink, in which the kernel has some of its own.
+fn count_sockets() -> Option<i64> {
+    let table = fs::read_to_string(Path::new(NET_DIR).join("protocols")).ok()?;
+    let rows = table.lines().skip(1).filter(|row| !row.starts_with("NETLINK"));
+    rows.map(|row| row.split_whitespace().nth(2)?.parse::<i64>().ok()).sum()
+}
+
+/// Returns false if a network namespace has certainly never sent or received a packet that could leave state behind, such as a
+/// port in `TIME_WAIT` or an entry in the host's connection tracking. `net_dir` is its `/proc/PID/net`.
+pub fn has_carried_packets(net_dir: &Path) -> bool {
+    let Ok(text) = fs::read_to_string(net_dir.join("snmp")) else { return true };
+
+    // Each line of names is followed by one of values.
+    let pairs = text.lines().step_by(2).zip(text.lines().skip(1).step_by(2));
+    let mut counters = pairs.flat_map(|(names, values)| names.split(' ').zip(values.split(' ')));
+    counters.any(|(name, value)| value != "0" && PACKET_COUNTERS.contains(&name))
+}

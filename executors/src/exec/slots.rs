@@ -1,0 +1,227 @@
+//! The node's slots (`docs/adr/0168`). A slot has cgroups, a network and a shim, and runs one attempt at a time.
+//!
+//! ```text
+//! new ──> held by an attempt <──> idle
+//!                 └──> ending <────┘      until its cgroups are empty and removed
+//! ```
+//!
+//! A slot is named after its first attempt. The mapping from an attempt to its slot is removed when the attempt finishes,
+//! which keeps a late stop from reaching the next task.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::fs;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use berth_shim::process::Pidfd;
+use berth_shim::record::{FileSource, LaunchSpec};
+use berth_shim::supervisor::fork_server::ShimChannel;
+use berth_types::id::RunId;
+use berth_types::job_spec::Network;
+
+use crate::executor::{Launch, Limits, Program};
+
+/// How long a slot waits for another task.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A tenant's new slot replaces its oldest idle one if it has this many. Interleaved runs need several.
+const SPARE_SLOTS_PER_TENANT: usize = 4;
+/// All idle slots end while less than this part of the host's memory is available, in percent.
+const AVAILABLE_MEMORY_MIN: u64 = 10;
+
+/// Tasks with the same key can follow each other in a slot's cgroups and network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct SlotKey {
+    tenant: String,
+    run: RunId,
+    user: Option<u32>,
+    limits: Limits,
+    network: Option<Network>,
+    /// A task with other modules would make the shim discard its preloader.
+    preload: Vec<String>,
+}
+
+impl SlotKey {
+    /// Returns `None` for a container, and for an instance of a service, whose address is its own.
+    pub(super) fn of(launch: &Launch) -> Option<SlotKey> {
+        let params = &launch.params;
+        if params.service.is_some() || launch.instance_name().is_some() {
+            return None;
+        }
+        let preload = match &params.program {
+            Program::Container { .. } => return None,
+            Program::Python { python, .. } => python.preload.clone(),
+            _ => Vec::new(),
+        };
+
+        Some(SlotKey {
+            tenant: params.labels.tenant.clone(),
+            run: params.labels.run,
+            user: launch.user(),
+            limits: params.limits,
+            network: params.runtime.network,
+            preload,
+        })
+    }
+}
+
+/// Returns true if a task can neither change its sandbox, nor holds anything in it that must end with the task.
+pub(super) fn can_reuse_slot(launch: &Launch, spec: &LaunchSpec) -> bool {
+    let Some(sandbox) = &spec.sandbox else { return false };
+    // Only a new sandbox downloads files.
+    let has_downloads = spec.files.iter().any(|file| matches!(file.source, FileSource::Download { .. }));
+
+    launch.params.security.is_default()
+        && sandbox.capabilities.is_empty()
+        && sandbox.devices.is_empty()
+        && sandbox.volumes.is_empty()
+        && !has_downloads
+}
+
+/// The channel to a shim that can run further tasks. Dropping it makes the shim exit after its current one.
+#[derive(Debug)]
+pub(super) struct ReusableShim {
+    pub(super) key: SlotKey,
+    pub(super) channel: ShimChannel,
+}
+
+#[derive(Debug)]
+pub(super) struct IdleSlot {
+    pub(super) name: String,
+    pub(super) shim: Pidfd,
+    pub(super) reusable: ReusableShim,
+    since: Instant,
+}
+
+/// The slot of an unfinished attempt.
+#[derive(Debug, Clone)]
+pub(super) struct HeldSlot {
+    pub(super) name: String,
+    /// The CPU time of the slot's earlier tasks.
+    pub(super) earlier_cpu_us: u64,
+}
+
+impl HeldSlot {
+    pub(super) fn named(name: &str) -> HeldSlot {
+        HeldSlot { name: name.to_owned(), earlier_cpu_us: 0 }
+    }
+
+    pub(super) fn of(spec: &LaunchSpec) -> HeldSlot {
+        HeldSlot { name: spec.slot.clone(), earlier_cpu_us: spec.earlier_cpu_us }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Slots(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// By the name of the attempt.
+    held: HashMap<String, HeldSlot>,
+    /// From the oldest to the newest.
+    idle: VecDeque<IdleSlot>,
+    ending: HashSet<String>,
+}
+
+impl State {
+    fn end_idle(&mut self, position: usize) -> Option<Pidfd> {
+        let slot = self.idle.remove(position)?;
+        self.ending.insert(slot.name);
+        Some(slot.shim)
+    }
+}
+
+impl Slots {
+    /// Gives an attempt the newest idle slot that fits, so that surplus ones time out, and returns it. If there is none, the
+    /// attempt holds a slot of its own name, which the caller creates.
+    pub(super) fn acquire(&self, launch: &Launch, key: Option<&SlotKey>) -> Option<IdleSlot> {
+        let mut state = self.state();
+        let position = state.idle.iter().rposition(|slot| Some(&slot.reusable.key) == key);
+        if let Some(slot) = position.and_then(|position| state.idle.remove(position)) {
+            state.held.insert(launch.name.clone(), HeldSlot::named(&slot.name));
+            return Some(slot);
+        }
+
+        // Idle slots count toward no quota, so they must not accumulate.
+        let is_own =
+            |position: &usize| state.idle[*position].reusable.key.tenant == launch.params.labels.tenant;
+        let own: Vec<usize> = (0..state.idle.len()).filter(is_own).collect();
+        if own.len() >= SPARE_SLOTS_PER_TENANT {
+            state.end_idle(own[0]);
+        }
+        state.held.insert(launch.name.clone(), HeldSlot::named(&launch.name));
+        None
+    }
+
+    pub(super) fn hold(&self, attempt: &str, slot: HeldSlot) {
+        self.state().held.insert(attempt.to_owned(), slot);
+    }
+
+    pub(super) fn held_by(&self, attempt: &str) -> Option<HeldSlot> {
+        self.state().held.get(attempt).cloned()
+    }
+
+    /// Makes the slot of a finished attempt available, because its shim waits for another.
+    pub(super) fn make_idle(&self, attempt: &str, shim: Pidfd, reusable: ReusableShim) {
+        let mut state = self.state();
+        if let Some(HeldSlot { name, .. }) = state.held.remove(attempt) {
+            state.idle.push_back(IdleSlot { name, shim, reusable, since: Instant::now() });
+        }
+    }
+
+    /// Ends the slot of a finished attempt, and returns its name.
+    pub(super) fn end(&self, attempt: &str) -> Option<String> {
+        let mut state = self.state();
+        let slot = state.held.remove(attempt)?;
+        state.ending.insert(slot.name.clone());
+        Some(slot.name)
+    }
+
+    /// Ends the slots that have been idle for too long, or whose memory is needed.
+    pub(super) fn expire(&self, now: Instant) {
+        let mut state = self.state();
+        let timeout = if !state.idle.is_empty() && is_memory_short() { Duration::ZERO } else { IDLE_TIMEOUT };
+        while state.idle.front().is_some_and(|slot| slot.since + timeout <= now) {
+            state.end_idle(0);
+        }
+    }
+
+    /// Ends all idle slots, and returns their shims.
+    pub(super) fn end_all_idle(&self) -> Vec<Pidfd> {
+        let mut state = self.state();
+        std::iter::from_fn(|| state.end_idle(0)).collect()
+    }
+
+    pub(super) fn ending(&self) -> Vec<String> {
+        self.state().ending.iter().cloned().collect()
+    }
+
+    /// Forgets an ending slot, whose cgroups and network are gone.
+    pub(super) fn forget(&self, name: &str) {
+        self.state().ending.remove(name);
+    }
+
+    /// Returns the names of all slots.
+    pub(super) fn names(&self) -> HashSet<String> {
+        let state = self.state();
+        let held = state.held.values().map(|slot| &slot.name);
+        held.chain(state.idle.iter().map(|slot| &slot.name)).chain(&state.ending).cloned().collect()
+    }
+
+    pub(super) fn has_unused(&self) -> bool {
+        let state = self.state();
+        !state.idle.is_empty() || !state.ending.is_empty()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn is_memory_short() -> bool {
+    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let value = |name| {
+        text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok())
+    };
+    let sizes = value("MemAvailable:").zip(value("MemTotal:"));
+    sizes.is_some_and(|(available, total)| available * 100 < total * AVAILABLE_MEMORY_MIN)
+}
