@@ -53,12 +53,12 @@ fn simultaneous_attempts_of_a_run_share_one_lookup() {
     let Some(host) = Host::new() else { return };
     let agent = host.start();
     agent.pull(&host.script("base", "true")).unwrap();
-    let before = host.registry.count_requests("/manifests/");
+    let before = host.registry.count_requests("HEAD ");
 
     let pulls = (0..16).map(|_| agent.executor.pull(&host.script("base", "true")));
     agent.executor.runtime.block_on(futures_util::future::try_join_all(pulls)).unwrap();
 
-    assert_eq!(host.registry.count_requests("/manifests/"), before + 1);
+    assert_eq!(host.registry.count_requests("HEAD "), before + 1);
 }
 
 #[test]
