@@ -59,7 +59,7 @@ pub use disconnect::DisconnectConfig;
 pub(crate) use handle::EngineHandle;
 pub(crate) use images::Error as EngineImageError;
 pub use images::gc::ImageConfig;
-pub use ownership::restore_ownership_files;
+pub use ownership::restore_ownership_with_default_engine;
 pub use storage::{ENGINE_DIRS_FILE, engine_dirs};
 
 mod attempt;

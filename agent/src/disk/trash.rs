@@ -68,8 +68,11 @@ pub fn empty(trash: &Path, stop: impl Fn() -> bool) -> EmptyStats {
     }
 }
 
-fn create_trash_dir(trash: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(trash)
+pub(crate) fn create_trash_dir(trash: &Path) -> io::Result<()> {
+    match fs::DirBuilder::new().mode(0o700).create(trash) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        created => created,
+    }
 }
 
 /// Deletes one trash entry, moving its subdirectories to the top level. Updates `progress` even on failure.

@@ -344,7 +344,6 @@ impl Comparison {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::symlink;
     use std::process::Command;
 
     use super::*;

@@ -40,7 +40,7 @@ pub(super) enum Owners {
 
 /// Makes everything in `dir` belong to this process's user, with the help of the default engine. Does nothing if that
 /// is root or owns everything. A failure is logged.
-pub async fn restore_ownership_files(dir: &Path) {
+pub async fn restore_ownership_with_default_engine(dir: &Path) {
     if has_foreign_files(dir, Owners::All).await {
         let (engine, connection) =
             Engine::new(&super::default_host(), Firewall::new("", Vec::new(), Vec::new()), true);
@@ -49,7 +49,7 @@ pub async fn restore_ownership_files(dir: &Path) {
     }
 }
 
-/// Like [`restore_ownership_files`], for a connected engine. The parent of `dir` must belong to this process's user.
+/// Like [`restore_ownership_with_default_engine`], for a connected engine. The parent of `dir` must belong to this process's user.
 pub(super) async fn restore_ownership(engine: &Engine, dir: &Path, owners: Owners) {
     if has_foreign_files(dir, owners).await
         && let Err(error) = Box::pin(run_helper(engine, dir, owners)).await

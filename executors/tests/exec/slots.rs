@@ -304,6 +304,23 @@ fn death_of_idle_shim_loses_no_task() {
     assert_eq!(node.agent.wait_ended(&second).reason, EndReason::Succeeded);
 }
 
+#[test]
+fn slots_are_reused_after_the_fork_server_has_died() {
+    let Some(mut node) = Node::new() else { return };
+    let first = node.task("exec sleep 300");
+    let status = fs::read_to_string(format!("/proc/{}/status", node.start(&first).pid)).unwrap();
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap();
+    let server = Process::from_pid(parent.trim().parse().unwrap()).unwrap();
+
+    server.open().unwrap().signal(9).unwrap();
+    wait_for("the fork server to die", || is_gone(server));
+    node.agent.executor.stop(first.attempt, Millis(0));
+    node.agent.wait_ended(&first);
+
+    let (_, second, _) = node.start_after("true", "true");
+    assert_eq!(node.agent.wait_ended(&second).reason, EndReason::Succeeded);
+}
+
 fn has_no_cgroups(fixture: &ExecFixture) -> bool {
     let attempts =
         ExecFixture::cgroup_dirs(&fixture.cgroup_root).into_iter().map(|root| root.join("attempts"));

@@ -53,6 +53,8 @@ impl Driver {
                     .map(|(attempt, (dir, _))| (*attempt, measure::bytes_in(dir, &stop)));
                 send(Input::Sizes(sizes.collect()));
             }
+            // On a full disk, it would be too late to create the directory through which space is freed.
+            let _ = trash::create_trash_dir(&data_dir.join(TRASH));
             stuck.set(i64::try_from(trash::empty(&data_dir.join(TRASH), stop).stuck).unwrap_or(i64::MAX));
             let has_deleted = free_space(
                 users.forgotten.values().map(|(dir, _)| dir.join(TASK_DIR)),

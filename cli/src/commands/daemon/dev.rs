@@ -96,7 +96,8 @@ impl Dev {
         }
         daemons::remove_cgroup(&cgroup);
         daemons::unmount_secrets(&dir.path().join("agent"));
-        Box::pin(berth_executors::docker::restore_ownership_files(&dir.path().join("agent"))).await;
+        Box::pin(berth_executors::docker::restore_ownership_with_default_engine(&dir.path().join("agent")))
+            .await;
         let path = dir.path().to_owned();
         dir.close().unwrap_or_else(|error| warn(&format!("cannot remove {}: {error}", path.display())));
         result.map_err(|failure| match failure.exit() {

@@ -147,7 +147,9 @@ impl ChildSetup<'_> {
 
         // The task can turn its working directory into a link to one of these descriptors, which lead to the host.
         sys::close_others(3, None);
-        nix::unistd::chdir(strings.work_dir.as_c_str())
+        nix::unistd::chdir(strings.work_dir.as_c_str()).inspect_err(|_| {
+            let _ = writeln!(io::stderr(), "cannot enter the task's working directory");
+        })
     }
 }
 

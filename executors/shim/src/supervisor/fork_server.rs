@@ -91,11 +91,17 @@ impl AsFd for ShimChannel {
     }
 }
 
-/// The agent's handle to a fork server.
+/// The agent's handle to a fork server, which it starts again if it has died.
 #[derive(Debug)]
 pub struct ForkServer {
-    socket: Mutex<OwnedFd>,
-    process: Child,
+    program: PathBuf,
+    process: Mutex<ServerProcess>,
+}
+
+#[derive(Debug)]
+struct ServerProcess {
+    socket: OwnedFd,
+    child: Child,
 }
 
 impl ForkServer {
@@ -104,15 +110,7 @@ impl ForkServer {
     /// # Errors
     /// Returns an error if the process cannot be spawned.
     pub fn start(program: &Path) -> io::Result<ForkServer> {
-        let (ours, theirs) = sys::message_sockets()?;
-        let process = Command::new(program)
-            .args([SHIM, FORK_SERVER_FLAG])
-            .env_clear()
-            .stdin(theirs)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()?;
-        Ok(ForkServer { socket: Mutex::new(ours), process })
+        Ok(ForkServer { program: program.to_owned(), process: Mutex::new(ServerProcess::start(program)?) })
     }
 
     /// Forks a shim for an attempt. This is equivalent to `berth __shim DIR` with `spec` as stdin and
@@ -133,7 +131,13 @@ impl ForkServer {
         let descriptors = Vec::from_iter(
             [spec.as_fd(), status_pipe.as_fd()].into_iter().chain(theirs.as_ref().map(AsFd::as_fd)),
         );
-        let socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
+
+        let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Ok(Some(_)) = process.child.try_wait() {
+            *process = ServerProcess::start(&self.program)?;
+        }
+
+        let socket = &process.socket;
         if sys::send(socket.as_fd(), dir.as_os_str().as_bytes(), &descriptors).is_err() {
             return Ok(None);
         }
@@ -152,11 +156,25 @@ impl ForkServer {
     }
 }
 
-impl Drop for ForkServer {
+impl ServerProcess {
+    fn start(program: &Path) -> io::Result<ServerProcess> {
+        let (ours, theirs) = sys::message_sockets()?;
+        let child = Command::new(program)
+            .args([SHIM, FORK_SERVER_FLAG])
+            .env_clear()
+            .stdin(theirs)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()?;
+        Ok(ServerProcess { socket: ours, child })
+    }
+}
+
+impl Drop for ServerProcess {
     fn drop(&mut self) {
         // Killing the fork server does not affect the shims that it started.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 

@@ -243,7 +243,12 @@ impl Mount {
     fn attach(&self, users: &UserNamespace) -> io::Result<()> {
         // The mount point is missing if it is inside an earlier mount.
         if self.target.canonicalize().is_err() {
-            users.run_without_descriptors(|| self.create_target())?;
+            users.run_without_descriptors(|| self.create_target()).map_err(|error| match error.kind() {
+                io::ErrorKind::AlreadyExists => {
+                    io::Error::other("a file or a dangling symlink is in the way")
+                }
+                _ => error,
+            })?;
         }
 
         let path = self.target.canonicalize()?;

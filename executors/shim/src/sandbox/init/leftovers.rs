@@ -136,6 +136,14 @@ fn count_sockets() -> Option<i64> {
 pub fn has_carried_packets(net_dir: &Path) -> bool {
     let Ok(text) = fs::read_to_string(net_dir.join("snmp")) else { return true };
 
+    // These files are missing without IPv6. A flow label outlives its socket.
+    let read_v6 = |name| fs::read_to_string(net_dir.join(name)).unwrap_or_default();
+    let has_datagrams =
+        |line: &str| line.strip_prefix("Udp6OutDatagrams").is_some_and(|count| count.trim() != "0");
+    if read_v6("snmp6").lines().any(has_datagrams) || read_v6("ip6_flowlabel").lines().count() > 1 {
+        return true;
+    }
+
     // Each line of names is followed by one of values.
     let pairs = text.lines().step_by(2).zip(text.lines().skip(1).step_by(2));
     let mut counters = pairs.flat_map(|(names, values)| names.split(' ').zip(values.split(' ')));
