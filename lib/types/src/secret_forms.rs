@@ -89,8 +89,27 @@ fn escaped_forms(line: &str) -> Vec<String> {
     forms.push(line.replace('\'', r"'\''"));
     forms.push(line.replace('\'', r#"'"'"'"#));
 
-    forms.push(escape_bytes(line, is_unreserved, |byte| format!("%{byte:02X}")));
+    // Bash's `export -p` and `printf %q`, a CSV field, and JSON inside JSON or inside a `repr`.
+    forms.push(add_backslashes(line, "\"$\\`"));
+    forms.push(add_backslashes(line, " !\"$&'()*,;<>?[\\]^`{|}"));
+    forms.push(line.replace('"', "\"\""));
+    forms.extend([add_backslashes(json, "\"\\"), add_backslashes(json, "\\")]);
+
+    // A component of a URL, a path, and a field of a form.
+    let component = escape_bytes(line, is_unreserved, |byte| format!("%{byte:02X}"));
+    forms.extend([component.replace("%2F", "/"), component.replace("%20", "+"), component]);
     forms
+}
+
+fn add_backslashes(text: &str, special: &str) -> String {
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if special.contains(character) {
+            escaped.push('\\');
+        }
+        escaped.push(character);
+    }
+    escaped
 }
 
 /// See RFC 3986, section 2.3.

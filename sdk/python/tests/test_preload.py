@@ -13,23 +13,30 @@ from berth._authoring.preload import leading_libraries
 from berth._runtime import _suggest_preload
 
 FLOWS = """
-import os, random
+import concurrent.futures, multiprocessing, os, random
 import berth
 import numpy.random
 
 @berth.task
-def draw():
+def draw(earlier=None):
     assert berth.params["day"] == "monday"
     return hash("seed"), id(numpy), random.random(), numpy.random.rand()
 
+def square(number):
+    return number * number
+
 @berth.task
 def compare(earlier):
+    for method in multiprocessing.get_all_start_methods():
+        with concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context(method)) as pool:
+            assert list(pool.map(square, [3])) == [9]
     own = draw.__wrapped__()
     assert (own[:2] == earlier[:2]) == IS_FORKED and own[2] != earlier[2] and own[3] != earlier[3]
 
 @berth.job(requirements=["numpy"], OPTIONS)
 def forked(day: str = "monday"):
-    compare(draw())
+    # The first task downloads NumPy, which ends its slot.
+    compare(draw(draw()))
 """
 
 

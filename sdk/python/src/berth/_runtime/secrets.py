@@ -11,7 +11,7 @@ import json
 import os
 import re
 from typing import Any
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote, quote_plus, urlsplit
 
 from .._values import CodecError, Encoder, to_line
 
@@ -48,7 +48,10 @@ def _secret_fields(value: Any, name: str) -> list[str]:
 
 
 def _escaped_forms(line: str) -> list[str]:
-    forms = [line, json.dumps(line)[1:-1], json.dumps(line, ensure_ascii=False)[1:-1], quote(line, safe="")]
+    in_json = json.dumps(line, ensure_ascii=False)[1:-1]
+    forms = [line, in_json, json.dumps(line)[1:-1], quote(line, safe=""), quote(line), quote_plus(line)]
+    forms += [_add_backslashes(line, '"$\\`'), _add_backslashes(line, " !\"$&'()*,;<>?[\\]^`{|}")]
+    forms += [line.replace('"', '""'), _add_backslashes(in_json, '"\\'), _add_backslashes(in_json, "\\")]
     forms += [line.replace("'", "'\\''"), line.replace("'", "'\"'\"'")]
 
     escaped = line.replace("\\", "\\\\").replace("\t", "\\t")
@@ -56,6 +59,10 @@ def _escaped_forms(line: str) -> list[str]:
         as_bytes = "".join(chr(byte) if 32 <= byte < 127 else f"\\x{byte:02x}" for byte in text.encode())
         forms += [text, as_bytes]
     return forms
+
+
+def _add_backslashes(text: str, special: str) -> str:
+    return "".join(f"\\{character}" if character in special else character for character in text)
 
 
 class CheckingEncoder(Encoder):
