@@ -172,7 +172,7 @@ impl Cluster {
         let mounts = Mounts::read()?;
         for mount in mounts.v1.values().chain(&mounts.unified) {
             let cgroup = mount.join(&self.cgroup);
-            for path in [cgroup.join("attempts"), cgroup.join("shims"), cgroup.join("parked"), cgroup] {
+            for path in [cgroup.join("attempts"), cgroup.join("shims"), cgroup] {
                 // Co-mounted controllers share a directory.
                 if path.exists() {
                     std::fs::remove_dir(&path)

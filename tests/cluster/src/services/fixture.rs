@@ -235,15 +235,16 @@ impl Tenant {
 
     /// The PIDs of the tenant's processes, according to `/proc`.
     pub(super) fn processes(&self) -> Result<Vec<u32>> {
-        let marks = [
-            format!("BERTH_TENANT={}\0", self.name),
-            format!("BERTH_OUTPUT={}", self.site.path("").display()),
-        ];
+        let variable = format!("BERTH_TENANT={}\0", self.name);
+        // Other sites can have a tenant of the same name. A task's mounts come from its own site's directory.
+        let site_dir = self.site.path("");
+        let site_name = site_dir.file_name().unwrap_or_default().to_string_lossy();
+
         let pids =
             fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         let is_own = |pid: &u32| {
-            let environment = fs::read_to_string(format!("/proc/{pid}/environ")).unwrap_or_default();
-            marks.iter().all(|mark| environment.contains(mark))
+            let read = |name| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
+            read("environ").contains(&variable) && read("mountinfo").contains(&*site_name)
         };
         Ok(pids.filter(is_own).collect())
     }
