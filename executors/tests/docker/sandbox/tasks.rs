@@ -128,10 +128,10 @@ fn published_ports_outlast_the_agent_and_end_with_the_task() {
 }
 
 fn bind_in_network(launch: &Launch) -> UdpSocket {
-    use berth_shim::record::{LAUNCH_SPEC_FILE, LaunchSpec, Record};
+    use berth_shim::record::{RUN_FILE, Record, RunRecord};
 
-    let spec = LaunchSpec::read(&launch.dir.join(LAUNCH_SPEC_FILE)).unwrap().unwrap();
-    let network = std::fs::File::open(spec.sandbox.unwrap().network.unwrap()).unwrap();
+    let init = RunRecord::read(&launch.dir.join(RUN_FILE)).unwrap().unwrap().task;
+    let network = std::fs::File::open(format!("/proc/{}/ns/net", init.pid)).unwrap();
     let bind = move || {
         nix::sched::setns(network, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         UdpSocket::bind("0.0.0.0:80").unwrap()
