@@ -10,7 +10,7 @@ use crate::host::Host;
 use crate::setup::{Environment, Lifetime, Prerequisite};
 use crate::workspace;
 
-const BENCHMARKS: [&str; 19] = [
+const BENCHMARKS: [&str; 20] = [
     "all",
     "array",
     "group",
@@ -30,6 +30,7 @@ const BENCHMARKS: [&str; 19] = [
     "soak",
     "state",
     "time",
+    "trace",
 ];
 
 /// Cargo arguments that optimize the crates where the simulation spends most of its time.
@@ -41,6 +42,9 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
         Some(name) => bail!("unknown benchmark `{name}`; choose one of {}", BENCHMARKS.join(", ")),
         None => bail!("specify a benchmark: {}", BENCHMARKS.join(", ")),
     };
+    if name == "trace" {
+        return run_optimized("berth-trace", &arguments[1..]);
+    }
     if name == "failover" {
         return match arguments[1..] {
             [] => measure_failover("long"),
@@ -90,6 +94,11 @@ fn measure_failover(size: &str) -> Result<()> {
 }
 
 pub(crate) fn simulate(arguments: &[&str]) -> Result<()> {
-    run_command(cargo(&["build", "--workspace", "--bin", "sim"]).args(SIMULATION_PROFILE))?;
-    run_command(program(&workspace::target().join("debug/sim")).args(arguments))
+    run_optimized("sim", arguments)
+}
+
+/// Builds and runs a program that works in simulated time, and therefore needs no release build.
+fn run_optimized(name: &str, arguments: &[&str]) -> Result<()> {
+    run_command(cargo(&["build", "--workspace", "--bin", name]).args(SIMULATION_PROFILE))?;
+    run_command(program(&workspace::target().join("debug").join(name)).args(arguments))
 }
