@@ -36,7 +36,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
     servers::connections(survey, &mut findings);
     releases(survey, &mut findings);
     if let Some(nodes) = &survey.nodes {
-        absent_nodes(nodes, &mut findings);
+        absent_nodes(nodes, &survey.pools, &mut findings);
         disk_quotas(nodes, &mut findings);
         proxies(nodes, &mut findings);
         executors(nodes, &mut findings);
@@ -66,14 +66,30 @@ fn leaderless_service(service: &ServiceView) -> Option<Finding> {
     Some(Finding::problem("service_without_leader", text, remedy))
 }
 
+fn max_size(pool: &PoolView) -> u32 {
+    pool.spec.as_ref().and_then(|spec| spec.scaling.as_ref()).map_or(0, |scaling| scaling.max)
+}
+
 fn broken_pool(pool: &PoolView) -> Option<Finding> {
-    let name =
-        &pool.spec.as_ref().filter(|spec| spec.scaling.as_ref().is_some_and(|scaling| scaling.max > 0))?.name;
-    let remedy = format!("fix its provider; run `berth pool show {name}` to see the requested instances");
-    Some(
-        Finding::problem("pool_cannot_grow", format!("pool {name} cannot scale up"), remedy)
-            .with_cause(pool.error.as_ref()?),
-    )
+    if max_size(pool) == 0 {
+        return None;
+    }
+
+    let name = &pool.spec.as_ref()?.name;
+    let retry = format!("then run `berth pool apply {name}` to retry at once");
+    if let Some(error) = &pool.error {
+        let remedy = format!("fix its provider or join token (see `berth pool show {name}`), {retry}");
+        return Some(
+            Finding::problem("pool_cannot_grow", format!("pool {name} cannot scale up"), remedy)
+                .with_cause(error),
+        );
+    }
+    if pool.missing.is_empty() {
+        return None;
+    }
+
+    let text = format!("the latest instance of pool {name} lacks {}", pool.missing.join(", "));
+    Some(Finding::note("pool_below_shape", text, format!("fix the instances or the shape, {retry}")))
 }
 
 fn not_examined(what: &str, gap: &CollectError) -> Finding {
@@ -184,11 +200,15 @@ fn releases(survey: &Survey, findings: &mut Vec<Finding>) {
     }
 }
 
-fn absent_nodes(nodes: &[NodeView], findings: &mut Vec<Finding>) {
+fn absent_nodes(nodes: &[NodeView], pools: &[PoolView], findings: &mut Vec<Finding>) {
     let nodes_where = |predicate: &dyn Fn(&NodeView) -> bool| {
         format_names("node", nodes.iter().filter(|node| predicate(node)).map(|node| &node.name))
     };
-    if !nodes.iter().any(|node| is_ready(node) && node.drain.is_none() && node.unhealthy.is_none()) {
+    // A cluster that has scaled to zero gets nodes when it has tasks.
+    let can_grow = pools.iter().any(|pool| pool.error.is_none() && pool.up < max_size(pool));
+    if !can_grow
+        && !nodes.iter().any(|node| is_ready(node) && node.drain.is_none() && node.unhealthy.is_none())
+    {
         let remedy = "restore a node, or add one with `berth operator join-token agent`";
         findings.push(Finding::problem("no_nodes", "no schedulable nodes", remedy));
     }

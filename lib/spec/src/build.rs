@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    CatchUp, Container, Control, ControlFlow, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram,
-    GANG_TIMEOUT, JobSpec, Metadata, Missed, Overlap, Param, PlacementOptions, ProgramSpec, Retry,
-    RuntimeOptions, Schedule, Spread, TaskRole, TaskSpec, UpstreamJobs, Wait,
+    CatchUp, Container, Control, ControlFlow, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram, JobSpec,
+    Metadata, Missed, Overlap, Param, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, Schedule, Spread,
+    TaskRole, TaskSpec, UpstreamJobs, Wait,
 };
 use berth_types::resources::{CPU, MEMORY, NamedResources};
 
@@ -248,13 +248,13 @@ fn environment(fields: &TaskFields) -> Vec<(String, Template)> {
 }
 
 fn placing(fields: &TaskFields) -> PlacementOptions {
-    let timeout = fields.gang_timeout.value().map_or(GANG_TIMEOUT, |timeout| timeout.0);
     let spread = fields.spread.value().and_then(|spread| {
         let shares = spread.shares.value().map(|shares| shares.0.clone()).unwrap_or_default();
         Some(Spread { over: spread.over.value()?.0.clone(), shares })
     });
     PlacementOptions {
-        gang: fields.gang.value().is_some_and(|gang| gang.0).then_some(timeout),
+        gang: fields.gang.value().is_some_and(|gang| gang.0),
+        gang_timeout: fields.gang_timeout.value().map(|timeout| timeout.0),
         spread,
         max_parallel: fields.max_parallel.value().and_then(|limit| u32::try_from(limit.0).ok()),
         semaphores: fields.semaphores.value().map(|permits| permits.0.clone()).unwrap_or_default(),

@@ -292,7 +292,8 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
         one_per_node: rng.index(4) == 0,
         placement: berth_types::job_spec::PlacementOptions {
             semaphores: rng.maybe(|_| ("db".to_owned(), 2)).into_iter().collect(),
-            gang: None,
+            gang: false,
+            gang_timeout: None,
             max_parallel: length_of.and(rng.maybe(|_| 2)),
             spread: (rng.index(4) == 0).then(|| berth_types::job_spec::Spread {
                 over: "dc".into(),

@@ -55,8 +55,8 @@ pub use metadata::{Metadata, ParseSelectorError, Selector};
 pub use notify::{CHANNEL_PREFIX, CHANNELS_MAX, NotificationTrigger, Notify};
 pub use params::{PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind, Values, params_error};
 pub use placement::{
-    CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, Constraint, ConstraintOp, GANG_MAX, GANG_TIMEOUT, Permits,
-    PlacementOptions, SEMAPHORES_MAX, SHARES_MAX, Spread,
+    CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, Constraint, ConstraintOp, GANG_MAX, Permits, PlacementOptions,
+    SEMAPHORES_MAX, SHARES_MAX, Spread,
 };
 pub use python::{PackageIndex, Python, PythonEntry};
 pub use remote::Remote;

@@ -53,7 +53,8 @@ pub use node::{
 pub use notification::{DatasetEvent, FailureStreak, Notification, NotificationEvent, NotificationState};
 pub use outputs::{OUTPUT_BYTES_MAX, OutputLine, OutputPage, Outputs, RUN_OUTPUT_BYTES_MAX};
 pub use pool::{
-    DEFAULT_POOL, Instance, InstanceState, POOL_ATTRIBUTE, Packing, Pool, PoolSpec, Scaling, Shape,
+    DEFAULT_POOL, Instance, InstanceState, POOL_ATTRIBUTE, Packing, Pool, PoolFailure, PoolFailureCause,
+    PoolSpec, Scaling, Shape,
 };
 pub use run::{
     FileLocation, Interval, Labels, Mark, PreviousTasks, RootCause, Run, RunCause, RunOrigin, RunRetries,
@@ -70,8 +71,8 @@ pub use task::{
     TaskState, Usage,
 };
 pub use tenant::{
-    Claim, DEFAULT_TENANT, Preemption, PreemptionCause, RequestClass, Reservation, ReservationKind, Tenant,
-    TenantDay, TenantPolicy, USAGE_RETENTION_DAYS,
+    Claim, DEFAULT_TENANT, Preemption, PreemptionCause, RecentUsage, RequestClass, Reservation,
+    ReservationKind, Tenant, TenantDay, TenantPolicy, USAGE_RETENTION_DAYS,
 };
 pub use timer::Timer;
 pub use version::{Author, JobSource, JobVersion};

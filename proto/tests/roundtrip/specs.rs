@@ -185,10 +185,10 @@ fn templates_may_use_only_upstream_outputs() {
 fn max_parallel_requires_array_that_is_not_gang() {
     let single = v1::task_spec::Count::Single(v1::Single {});
     let array = v1::task_spec::Count::Fixed(3);
-    for (count, gang, limit) in [(single, None, 2), (array.clone(), Some(1), 2), (array, None, 0)] {
+    for (count, gang, limit) in [(single, false, 2), (array.clone(), true, 2), (array, false, 0)] {
         let path = error_path(|spec| {
             let task = &mut spec.tasks[0];
-            (task.count, task.gang_timeout_ms, task.max_parallel) = (Some(count), gang, Some(limit));
+            (task.count, task.gang, task.max_parallel) = (Some(count), gang, Some(limit));
         });
         assert_eq!(path, "tasks[0].max_parallel");
     }

@@ -217,7 +217,8 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                 placement: berth_types::job_spec::PlacementOptions {
                     semaphores: [("db".to_owned(), 2)].into(),
                     max_parallel,
-                    gang: (index == 2).then_some(Millis(90_000)),
+                    gang: index == 2,
+                    gang_timeout: (index == 2).then_some(Millis(90_000)),
                     spread: (index == 1).then(|| berth_types::job_spec::Spread {
                         over: "dc".into(),
                         shares: [("a b".into(), 7)].into(),

@@ -159,6 +159,10 @@ fn ready(state: &State, run: &Run, step: &Step) -> Option<WaitReason> {
     if state.is_frozen() {
         return Some(WaitReason::Placement { what: AWAITING_RESUME.to_owned() });
     }
+    if step.restarting {
+        let what = "the gang restarts together, once its other tasks have stopped".to_owned();
+        return first_retry(state, step).or(Some(WaitReason::Placement { what }));
+    }
     if let Some(limit) = state.task_spec(step).placement.max_parallel.filter(|_| state.placeable(step) == 0) {
         return Some(WaitReason::MaxParallel { limit });
     }

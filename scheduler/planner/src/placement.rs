@@ -1,17 +1,18 @@
-//! Task placement: fair sharing between tenants and best fit among nodes (`docs/adr/0039`, `0040`).
+//! Task placement: fair sharing between tenants and best fit among nodes (`docs/adr/0039`, `0040`, `0170`, `0171`).
 //!
 //! ```text
 //!   State ──> Planner: demand (pending) ─┐                  ┌─> placement pass ──> Place    after every change
 //!                      hosts (capacity) ─┴─> ClusterModel ──┤
 //!                                                           └─> preemption pass ─> Reserve  every second
 //! ```
-//! The placement pass allocates free capacity. The preemption pass frees capacity: it preempts attempts for
-//! tenants with a guarantee, and reserves nodes for tasks that smaller ones have overtaken. Both simulate
-//! their decisions on a cluster model and serve tenants in the same order.
+//! The placement pass allocates free capacity, and backfills around the tasks that do not fit. The preemption pass
+//! records those tasks' reservations, and preempts attempts for tenants with a guarantee. Both simulate their decisions
+//! on a cluster model and serve tenants in the same order.
 //!
 //! A tenant's tasks that are eligible for the same nodes form a group. If the first task of a group does not
 //! fit, the rest are skipped at no cost.
 
+mod backfill;
 mod cluster_model;
 mod fair_share;
 mod pass;

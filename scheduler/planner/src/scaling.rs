@@ -10,10 +10,11 @@ mod simulation;
 mod tests;
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use berth_state::State;
 use berth_types::command::{ProviderCall, Scale};
-use berth_types::model::{Instance, InstanceState, NodeState, Scaling};
+use berth_types::model::{Instance, InstanceState, NodeState, PoolFailureCause, Scaling};
 use berth_types::time::Timestamp;
 
 use simulation::Simulation;
@@ -35,9 +36,12 @@ pub fn decide(state: &State, known: &[String], idleness: &IdleTracker, now: Time
     let mut simulation = Simulation::new(state, now);
     let pools =
         || state.tables().pools().iter().filter_map(|(name, pool)| Some((name, pool.spec.scaling.as_ref()?)));
-    for (pool, scaling) in pools().filter(|(_, scaling)| known.contains(&scaling.provider)) {
-        changes.extend(growth(state, pool, scaling, &mut simulation));
-    }
+    let available =
+        pools().filter(|(pool, scaling)| known.contains(&scaling.provider) && !is_failing(state, pool, now));
+    let candidates: Vec<_> = available.map(|(pool, scaling)| Candidate::new(state, pool, scaling)).collect();
+    let is_falling_back = pools().any(|(pool, _)| is_failing(state, pool, now));
+    changes.extend(grow(&mut simulation, candidates, is_falling_back));
+
     // Release instances only after growing the pools. By then the simulation has identified every node that
     // pending tasks need.
     for (pool, scaling) in pools() {
@@ -48,19 +52,87 @@ pub fn decide(state: &State, known: &[String], idleness: &IdleTracker, now: Time
     changes
 }
 
-fn growth(state: &State, pool: &str, scaling: &Scaling, simulation: &mut Simulation) -> Option<Scale> {
-    let size = state.pool_size(pool);
-    let headroom = scaling.max.saturating_sub(size);
-    let below_min =
-        scaling.min.saturating_sub(state.count_instances(pool, InstanceState::is_active)).min(headroom);
-    let (count, reason) = match simulation.grow(pool, headroom) {
-        (instances, _) if instances <= below_min => {
-            (below_min, format!("the pool's minimum size is {}", scaling.min))
+/// Returns whether a pool is not expected to deliver nodes now, so that its demand goes to other pools.
+fn is_failing(state: &State, pool: &str, now: Timestamp) -> bool {
+    let backoff = state.pool(pool).and_then(|pool| pool.backoff(now));
+    state.provider_error(pool).is_some() || matches!(backoff, Some((PoolFailureCause::NoNode, _)))
+}
+
+/// A pool that may grow.
+struct Candidate<'a> {
+    pool: &'a str,
+    scaling: &'a Scaling,
+    size: u32,
+    headroom: u32,
+    below_min: u32,
+    has_failed: bool,
+}
+
+impl<'a> Candidate<'a> {
+    fn new(state: &State, pool: &'a str, scaling: &'a Scaling) -> Candidate<'a> {
+        let size = state.pool_size(pool);
+        let headroom = scaling.max.saturating_sub(size);
+        let below_min =
+            scaling.min.saturating_sub(state.count_instances(pool, InstanceState::is_active)).min(headroom);
+        Candidate {
+            pool,
+            scaling,
+            size,
+            headroom,
+            below_min,
+            has_failed: state.scale_up_error(pool).is_some(),
         }
-        (instances, 1) => (instances, "1 task was pending".to_owned()),
-        (instances, tasks) => (instances, format!("{tasks} tasks were pending")),
-    };
-    (count > 0).then(|| Scale::Grow { pool: pool.to_owned(), expected: size, count, reason })
+    }
+
+    fn request(&self, simulation: &Simulation) -> Option<Scale> {
+        let (count, reason) = match simulation.demand_for(self.pool) {
+            (instances, _) if instances <= self.below_min => {
+                (self.below_min, format!("the pool's minimum size is {}", self.scaling.min))
+            }
+            (instances, 1) => (instances, "1 task was pending".to_owned()),
+            (instances, tasks) => (instances, format!("{tasks} tasks were pending")),
+        };
+        (count > 0).then(|| Scale::Grow { pool: self.pool.to_owned(), expected: self.size, count, reason })
+    }
+}
+
+/// Offers the pending tasks to the pool that wastes least, and what remains of them to the next (`docs/adr/0173`).
+fn grow(simulation: &mut Simulation, candidates: Vec<Candidate<'_>>, is_falling_back: bool) -> Vec<Scale> {
+    // These instances start in any case.
+    for candidate in &candidates {
+        simulation.grow(candidate.pool, candidate.below_min);
+    }
+
+    let mut remaining: Vec<_> = candidates.iter().collect();
+    let mut unused = Vec::new();
+    while remaining.len() > 1 {
+        // Pools of one size tie, even if a lower maximum happens to spare one of them a half-empty instance.
+        let mut by_size = BTreeMap::new();
+        let mut ranked = Vec::new();
+        for candidate in remaining {
+            match simulation.try_growth(candidate.pool, candidate.headroom - candidate.below_min) {
+                Some(waste) => ranked
+                    .push((candidate, *by_size.entry(&candidate.scaling.shape.resources).or_insert(waste))),
+                None => unused.push(candidate),
+            }
+        }
+
+        // Two broken pools must not take turns ahead of one that works.
+        ranked.sort_by_key(|(candidate, waste)| {
+            (is_falling_back && candidate.has_failed, *waste, candidate.pool)
+        });
+        let mut ranked = ranked.into_iter().map(|(candidate, _)| candidate);
+        if let Some(best) = ranked.next() {
+            simulation.grow(best.pool, best.headroom - best.below_min);
+        }
+        remaining = ranked.collect();
+    }
+
+    // A gang may need several pools, none of which is of use alone.
+    for candidate in remaining.into_iter().chain(unused) {
+        simulation.grow(candidate.pool, candidate.headroom - candidate.below_min);
+    }
+    candidates.iter().filter_map(|candidate| candidate.request(simulation)).collect()
 }
 
 fn releases(

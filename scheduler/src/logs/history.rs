@@ -213,7 +213,7 @@ fn from_attempt_result(state: &State, handle: AttemptHandle, vault: Option<&Vaul
         task: spec.name.clone(),
         index: (spec.count != Count::Single).then_some(task.index),
         attempt: attempt.number,
-        node: tables.nodes().get(attempt.node).map(|node| node.name.clone()).unwrap_or_default(),
+        node: state.node_name(attempt.node).to_owned(),
         ..entry.source
     };
     let note = tables.progress().get(&handle).map(|progress| &progress.note).filter(|note| !note.is_empty());

@@ -166,11 +166,9 @@ fn never_fits(misfit: &UnschedulableTask) -> FieldViolation {
         Obstacle::Nodes(_) => {
             ("resources".to_owned(), Severity::Error, "request fewer resources, or add a larger node")
         }
-        Obstacle::Gang { .. } => (
-            "gang".to_owned(),
-            Severity::Warning,
-            "the gang will fail after its `gang_timeout` unless more nodes join",
-        ),
+        Obstacle::Gang { .. } => {
+            ("gang".to_owned(), Severity::Warning, "the gang cannot start until more nodes join")
+        }
         Obstacle::Executor(kind) => (kind.as_str().to_owned(), Severity::Warning, WAIT_HINT),
     };
     violation(format!("tasks[{}].{field}", misfit.task), Code::NeverFits, misfit.to_string(), help, severity)

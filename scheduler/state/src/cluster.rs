@@ -9,6 +9,7 @@ mod nodes;
 mod pools;
 mod queries;
 pub mod quota;
+mod recent_usage;
 mod resources;
 mod rewind;
 mod tables;
@@ -37,6 +38,7 @@ pub(crate) use self::nodes::{
 pub(crate) use self::pools::commands::{apply_pool, delete_pool, scale};
 pub(crate) use self::pools::set_packing;
 pub(crate) use self::quota::Quota;
+pub(crate) use self::recent_usage::add_recent_usage;
 pub(crate) use self::resources::{intern_resources, release_resource, release_resources, retain_resource};
 pub(crate) use self::rewind::rewind_cluster;
 pub(crate) use self::tables::{OwnIndexes, OwnTables};

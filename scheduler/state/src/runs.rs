@@ -93,9 +93,8 @@ pub(crate) use self::semaphores::commands::{delete_semaphore, offer_permits, set
 pub(crate) use self::specs::{intern_spec, release_spec, retain_spec};
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
 pub(crate) use self::task::eviction::{abandon_attempts, end_steps_needing_files, stop_attempts_on};
-pub(crate) use self::task::placement::{
-    allocate_attempt_handle, check_gang_timeout, create_attempt, place_all, reserve_all,
-};
+pub(crate) use self::task::gang::{check_gang_timeout, stop_gang};
+pub(crate) use self::task::placement::{allocate_attempt_handle, create_attempt, place_all, reserve_all};
 pub(crate) use self::task::report::{apply_attempt_report, apply_report};
 pub(crate) use self::task::{
     create_task, end_backoff, end_task, lose_attempt, may_stop, ready_task, stop_attempt,

@@ -12,7 +12,6 @@ use berth_types::command::reply::Reply;
 use berth_types::command::{
     AttemptReport, AttemptUpdate, Command, NodeReport, TRANSITIONS_MAX, TenantInTree,
 };
-use berth_types::encoding::hash;
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{AttemptHandle, RequestId, RunId};
 use berth_types::job_spec::{Count, JobSpec};
@@ -112,10 +111,9 @@ impl Replay<'_> {
         task.resources = named(job.request);
         task.runtime.timeout = job.timeout_s.map(Millis::from_secs);
         task.count = Count::Fixed(job.tasks);
-        task.placement.gang = (job.tasks > 1).then_some(Millis(1 << 40));
+        task.placement.gang = job.tasks > 1;
 
-        // A tenant's submissions with identical requests count as runs of one recurring job.
-        let name = format!("j{:x}", hash::fingerprint(&task));
+        let name = format!("j{index}");
         let spec = JobSpec { tenant: job.tenant.clone(), ..test_job(&name, vec![task]) };
         let reply = self.apply(submit(spec, Some(RequestId(index as u128))))?;
         let Reply::Submitted { run: Some(run), .. } = reply else {

@@ -21,6 +21,7 @@ fn algorithms_match_schedules_worked_out_by_hand() {
     ] {
         assert_eq!(baseline::run(&workload, algorithm).starts_s, starts_s);
     }
+    assert_eq!(replay::run(&workload, false).unwrap().starts_s, [0, 100, 200, 3]);
 }
 
 #[test]

@@ -239,3 +239,17 @@ fn reports_a_service_without_a_ready_leader() {
 fn reports_abandoned_notifications_as_long_as_the_metric_counts_them() {
     assert_eq!(ABANDONED_WINDOW_MS, berth_scheduler::metrics::ABANDONED_WINDOW_MS);
 }
+
+#[test]
+fn a_cluster_without_nodes_is_healthy_only_if_a_pool_can_grow() {
+    for (max, error, is_reported) in [(1, None, false), (0, None, true), (1, Some("no agent"), true)] {
+        let spec =
+            Some(PoolSpec { scaling: Some(Scaling { max, ..Scaling::default() }), ..PoolSpec::default() });
+        let pool = PoolView { spec, error: error.map(str::to_owned), ..PoolView::default() };
+        let found = checks(|survey| {
+            survey.nodes = Some(Vec::new());
+            survey.pools.push(pool);
+        });
+        assert_eq!(found.contains("no_nodes"), is_reported, "{found}");
+    }
+}

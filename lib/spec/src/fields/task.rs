@@ -163,7 +163,7 @@ object! {
         /// Enables gang scheduling: either all tasks of the array are placed together, or none are. A gang
         /// has at most 1,000 tasks.
         optional gang: Flag, aka "coscheduling", aka "all_at_once";
-        /// Maximum time a gang waits for capacity before it fails. Defaults to `1h`.
+        /// Maximum time a gang waits for capacity before it fails. By default, it waits indefinitely.
         optional gang_timeout: Timeout;
         /// Additional privileges. The task is placed only on nodes whose policy allows them.
         optional security: RightsFields = "{}", in Service, aka "securitycontext", aka "privileges",

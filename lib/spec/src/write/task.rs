@@ -34,7 +34,7 @@ pub(super) fn fields(task: &TaskSpec, members: Vec<Map>, purpose: Purpose) -> Ma
         security,
         service,
         // `Tasks::fields` writes the fields that are ignored here.
-        placement: PlacementOptions { gang, spread, semaphores, max_parallel: _ },
+        placement: PlacementOptions { gang, gang_timeout, spread, semaphores, max_parallel: _ },
         name: _,
         after: _,
         trigger: _,
@@ -68,8 +68,8 @@ pub(super) fn fields(task: &TaskSpec, members: Vec<Map>, purpose: Purpose) -> Ma
         .non_empty("files", Node::BlockMap(Map::named(files.iter().map(|entry| file(entry, purpose)))))
         .optional("distinct", one_per_node.then(|| plain("node")))
         .optional("spread", spread.as_ref().map(spread_policy))
-        .flag("gang", gang.is_some())
-        .optional("gang_timeout", gang.map(plain))
+        .flag("gang", *gang)
+        .optional("gang_timeout", gang_timeout.map(plain))
         .non_empty("security", privileges(security))
         .chain(service.as_deref().map(service::process_fields).unwrap_or_default())
 }

@@ -193,8 +193,6 @@ fn digits(text: &str) -> usize {
 
 /// The maximum size of a gang. The whole gang is placed by one log entry.
 pub const GANG_MAX: u32 = 1_000;
-/// The default gang timeout.
-pub const GANG_TIMEOUT: Millis = Millis::from_secs(3600);
 /// The maximum number of attribute values in [`Spread::shares`].
 pub const SHARES_MAX: usize = 100;
 /// The maximum number of semaphores that a task or a run acquires.
@@ -205,9 +203,10 @@ pub type Permits = BTreeMap<String, u32>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PlacementOptions {
-    /// Enables gang scheduling: all pending tasks are placed atomically, and fail if they do not fit within
-    /// this timeout.
-    pub gang: Option<Millis>,
+    /// Enables gang scheduling: the tasks are placed, stopped and restarted together.
+    pub gang: bool,
+    /// How long a gang may wait for capacity before it fails.
+    pub gang_timeout: Option<Millis>,
     pub spread: Option<Spread>,
     /// The maximum number of the array's tasks that have a live attempt at the same time. At least 1.
     pub max_parallel: Option<u32>,
@@ -215,7 +214,7 @@ pub struct PlacementOptions {
     pub semaphores: Permits,
 }
 
-canonical!(PlacementOptions { 1: gang, 2: spread, 3: max_parallel, 4: semaphores });
+canonical!(PlacementOptions { 1: gang, 2: spread, 3: max_parallel, 4: semaphores, 5: gang_timeout });
 
 impl PlacementOptions {
     /// Returns an error message if a task of this kind cannot set `max_parallel`.

@@ -105,7 +105,7 @@ impl Footprint {
         if task.control().is_some() {
             return Footprint::default();
         }
-        let needs_all = task.service.is_some() || task.placement.gang.is_some();
+        let needs_all = task.service.is_some() || task.placement.gang;
         let tasks = task.count.fixed_size().filter(|_| needs_all).unwrap_or(1);
         let resources =
             task.resources.iter().map(|(name, amount)| (name.clone(), amount.saturating_mul(tasks)));

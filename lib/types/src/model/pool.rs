@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::encoding::canonical::canonical;
 use crate::job_spec::ExecutorKind;
 use crate::model::{ExecutorStatus, NodeFacts};
-use crate::resources::NamedResources;
+use crate::resources::{self, NamedResources};
 use crate::time::{Millis, Timestamp};
 
 /// The node attribute that holds the name of its pool.
@@ -77,15 +77,69 @@ canonical!(Shape { 1: resources, 2: attributes, 3: executors });
 pub struct Pool {
     pub spec: PoolSpec,
     pub applied: Timestamp,
-    /// The actual inventory of the latest instance requested since these settings were applied. It overrides
-    /// the declared [`Shape`], so that a wrong declaration does not cause useless instances to be requested
-    /// repeatedly.
+    /// The actual inventory of the latest instance requested since these settings were applied.
     pub observed: Option<NodeFacts>,
+    /// Set from a failure to deliver the [`Shape`] until the next success.
+    pub failure: Option<PoolFailure>,
 }
 
-canonical!(Pool { 1: spec, 2: applied, 3: observed });
+canonical!(Pool { 1: spec, 2: applied, 3: observed, 4: failure });
+
+/// The latest of a pool's consecutive failures with one cause.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PoolFailure {
+    pub cause: PoolFailureCause,
+    pub at: Timestamp,
+    /// The number of failures before this one. Instances that were starting at the same time count once.
+    pub repeats: u32,
+}
+
+canonical!(PoolFailure { 1: cause, 2: at, 3: repeats });
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PoolFailureCause {
+    /// An instance did not register within the start timeout.
+    NoNode,
+    /// An instance registered without these parts of the shape.
+    Missing(Vec<String>),
+}
+
+canonical!(enum PoolFailureCause { 1: NoNode, 2: Missing(parts) });
+
+/// A pool's backoff begins at its start timeout, and doubles at most this many times.
+const BACKOFF_DOUBLINGS_MAX: u32 = 3;
 
 impl Pool {
+    /// Returns the cause of the failure from which the pool is backing off, and the end of the backoff.
+    pub fn backoff(&self, now: Timestamp) -> Option<(&PoolFailureCause, Timestamp)> {
+        let failure = self.failure.as_ref()?;
+        let initial = self.spec.scaling.as_ref()?.start_timeout;
+        let until =
+            failure.at + Millis(initial.0.saturating_mul(1 << failure.repeats.min(BACKOFF_DOUBLINGS_MAX)));
+        (now < until).then_some((&failure.cause, until))
+    }
+
+    /// Lists the resources, attributes and executors that the pool declares but its latest instance lacks.
+    pub fn missing(&self) -> Vec<String> {
+        let (Some(declared), Some(observed)) = (self.expected_facts(), &self.observed) else {
+            return Vec::new();
+        };
+        let amounts = declared.capacity.iter().filter_map(|(name, amount)| {
+            let missing = amount.saturating_sub(observed.capacity.get(name).copied().unwrap_or(0));
+            (missing > 0).then(|| format!("{} {name}", resources::display(name, missing)))
+        });
+        let attributes =
+            declared.attributes.iter().filter(|(name, value)| observed.attributes.get(*name) != Some(value));
+        let executors = declared
+            .executors
+            .keys()
+            .filter(|kind| observed.executors.get(kind).is_none_or(|offer| !offer.ready));
+        amounts
+            .chain(attributes.map(|(name, value)| format!("the attribute {name}={value}")))
+            .chain(executors.map(|kind| format!("the executor {}", kind.as_str())))
+            .collect()
+    }
+
     /// Returns the inventory that a new instance should have according to the pool's [`Shape`], or `None` if
     /// the pool does not autoscale.
     pub fn expected_facts(&self) -> Option<NodeFacts> {

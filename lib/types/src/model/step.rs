@@ -60,6 +60,8 @@ pub struct Step {
     pub was_ready: bool,
     /// Set once no unfinished step uses a run-scoped service. Its tasks then stop, and count as succeeded.
     pub released: bool,
+    /// Set from the interruption of a gang until none of its tasks is live or backing off. None is placed meanwhile.
+    pub restarting: bool,
     /// Why the step, or the first of its skipped tasks, was skipped.
     pub skip_reason: Option<SkipReason>,
     /// The end reason of the first failed task.
@@ -97,6 +99,7 @@ canonical!(Step {
     13: missing_on,
     14: missing_everywhere,
     15: mark,
+    16: restarting,
     20: retries,
     28: attempts,
     29: done,
@@ -207,6 +210,7 @@ impl Step {
             tolerated: false,
             was_ready: false,
             released: false,
+            restarting: false,
             skip_reason: None,
             first_failure: None,
             missing_on: None,
@@ -260,6 +264,10 @@ impl Step {
 
     /// Returns the number of ready tasks that can be placed without exceeding the `max_parallel` of `spec`.
     pub fn placeable(&self, spec: &TaskSpec) -> u32 {
+        if self.restarting {
+            return 0;
+        }
+
         // Attempts that were recovered after a restore can exceed the limit.
         let taken = self.live + if spec.flow.fail_fast { self.backoff } else { 0 };
         let free = spec.placement.max_parallel.map_or(u32::MAX, |limit| limit.saturating_sub(taken));

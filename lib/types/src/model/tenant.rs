@@ -137,6 +137,19 @@ canonical!(TenantDay { 1: used, 2: borrowed, 3: owed_s, 4: longest_owed_s, 5: la
 /// The number of days for which daily usage records are retained, including today.
 pub const USAGE_RETENTION_DAYS: u64 = 35;
 
+/// What a tenant's finished attempts have used while other tenants were waiting for it, in resource-milliseconds.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct RecentUsage {
+    /// The time up to which the amounts have decayed.
+    pub updated: Timestamp,
+    /// The usage of the tenant's own jobs.
+    pub own: BTreeMap<ResourceHandle, u128>,
+    /// The usage of the tenant's subtree, while a tenant outside it was waiting.
+    pub tree: BTreeMap<ResourceHandle, u128>,
+}
+
+canonical!(RecentUsage { 1: updated, 2: own, 3: tree });
+
 /// Capacity reserved for the tasks of one step. It counts toward their tenant's usage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reservation {
@@ -166,8 +179,7 @@ impl Reservation {
 pub enum ReservationKind {
     /// The attempts that occupy the reserved capacity are being preempted.
     Preempts,
-    /// The attempts that occupy the reserved capacity run to completion. A tenant has at most one such
-    /// reservation.
+    /// The attempts that occupy the reserved capacity run to completion.
     Waits,
 }
 

@@ -48,6 +48,8 @@ pub enum Timer {
     /// Fails a gang-scheduled step that is still waiting for capacity. Does nothing if the step's attempt
     /// count or its run's retry count has changed since the timer was set.
     GangTimeout { step: StepHandle, attempts: u32, retried: u32 },
+    /// Continues to stop the attempts of a gang that restarts.
+    StopGang(StepHandle),
     /// A run's deadline has passed.
     Deadline(RunHandle),
     /// The deadline of a scheduled time has passed, and no run was created for that time.
@@ -89,6 +91,7 @@ canonical!(enum Timer {
     21: Timeout(run),
     22: QueueTimeout(run),
     23: GangTimeout { 1: step, 2: attempts, 3: retried },
+    24: StopGang(step),
     27: Kill(run),
     30: Deadline(run),
     31: Missing { 1: job, 2: logical_date },

@@ -6,10 +6,13 @@ mod tests;
 use std::collections::BTreeSet;
 
 use berth_state::State;
+use berth_state::forecast::simulate;
 use berth_state::quota::{Excess, Rule};
+use berth_types::command::Command;
+use berth_types::command::reply::Reply;
 use berth_types::id::{NodeHandle, StepHandle};
 use berth_types::model::{Step, Timer};
-use berth_types::resources;
+use berth_types::resources::{self, NamedResources};
 
 use super::nodes::Survey;
 use super::reserved::holders;
@@ -38,6 +41,10 @@ fn from_pools(state: &State, step: &Step, missing: u64) -> Vec<String> {
     }
     let advice = scaling::offers_for(state, state.step_class(step)).map(|offer| {
         let pool = offer.pool;
+        if state.scale_up_error(pool).is_some() {
+            return format!("fix pool `{pool}`; see `berth pool show {pool}` for the cause");
+        }
+
         let instances = missing.div_ceil(size::node_fits(&offer.facts, state.task_spec(step)).max(1));
         match instances.saturating_sub(offer.headroom.into()) {
             0 if instances == 1 => format!("wait for a new instance in pool `{pool}`"),
@@ -85,7 +92,8 @@ fn guarantee(state: &State, step: &Step, nodes: &[NodeHandle]) -> Option<String>
         };
         let borrowed = |resource| -> u64 {
             let borrowers = holders.iter().filter(|(other, _)| quotas.borrows(**other, tenant, resource));
-            borrowers.map(|(_, (_, used))| used.get(resource)).sum()
+            let above_guarantee = |other| quotas.account(other).own.borrowed(resource);
+            borrowers.map(|(other, (_, used))| used.get(resource).min(above_guarantee(*other))).sum()
         };
         let slots =
             request.iter().map(|(resource, requested)| (free(resource) + borrowed(resource)) / requested);
@@ -101,18 +109,44 @@ fn guarantee(state: &State, step: &Step, nodes: &[NodeHandle]) -> Option<String>
     let balance = &quotas.account(tenant).tree;
     let requested = request.times(gang_size);
     short.retain(|resource| balance.unused(*resource) < requested.get(*resource));
-    let amounts = short.iter().map(|&resource| {
-        let name = state.resource_name(resource);
-        format!("{name}={}", resources::display(name, balance.used.get(resource) + requested.get(resource)))
-    });
-    let name = &state.tenant(tenant).name;
-    let amounts = amounts.collect::<Vec<_>>().join(",");
-    (!short.is_empty()).then(|| {
-        format!(
-            "set a guarantee, so that tenants above their own guarantees are preempted: `berth tenant \
-            apply {name} --guarantee {amounts}`"
-        )
-    })
+    if short.is_empty() {
+        return None;
+    }
+
+    let needed = |&resource| {
+        (state.resource_name(resource).to_owned(), balance.used.get(resource) + requested.get(resource))
+    };
+    guarantee_command(state, &state.tenant(tenant).name, short.iter().map(needed).collect())
+}
+
+/// Suggests the command that sets a guarantee, unless the state machine would reject it.
+fn guarantee_command(state: &State, tenant: &str, amounts: NamedResources) -> Option<String> {
+    let texts: Vec<_> =
+        amounts.iter().map(|(name, amount)| format!("{name}={}", exact(name, *amount))).collect();
+    let mut settings = state.tenant_in_tree(tenant);
+    settings.policy.guarantee.extend(amounts);
+
+    let command = Command::ApplyTenants { tenants: vec![settings], force: false };
+    if let Reply::Rejected(_) = simulate(&mut state.clone(), command, state.time()).reply {
+        return None;
+    }
+    Some(format!(
+        "set a guarantee, so that tenants above their own guarantees are preempted: `berth tenant \
+         apply {tenant} --guarantee {}`",
+        texts.join(",")
+    ))
+}
+
+/// Formats an amount for a command. Unlike [`resources::display`], it does not round memory.
+fn exact(resource: &str, amount: u64) -> String {
+    if resource != resources::MEMORY {
+        return resources::display(resource, amount);
+    }
+
+    let units = [("Gi", 30), ("Mi", 20), ("Ki", 10)];
+    let (unit, shift) =
+        units.into_iter().find(|(_, shift)| amount.trailing_zeros() >= *shift).unwrap_or(("", 0));
+    format!("{}{unit}", amount >> shift)
 }
 
 pub(super) fn is_paused(excess: &Excess<'_>) -> bool {
@@ -122,7 +156,7 @@ pub(super) fn is_paused(excess: &Excess<'_>) -> bool {
 pub(super) fn for_excess(excess: &Excess<'_>) -> String {
     let Excess { tenant, resource, .. } = excess;
     let needed = excess.used.saturating_add(excess.unlent).saturating_add(excess.requested);
-    let display = |amount| resources::display(resource, amount);
+    let display = |amount| exact(resource, amount);
     let change = match excess.rule {
         Rule::Limit => format!("run `berth tenant apply {tenant} --limit {resource}={}`", display(needed)),
         Rule::Running if is_paused(excess) => format!("run `berth tenant apply {tenant} --max-running none`"),

@@ -7,6 +7,7 @@ use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{FileLocation, Node, NodeState, RequestClass, Step};
 use berth_types::name::pluralize;
 use berth_types::resources;
+use berth_types::time::Timestamp;
 
 use super::reserved::ReservedCapacity;
 use super::size;
@@ -68,6 +69,8 @@ pub(super) struct Survey<'a> {
     pub(super) full: Vec<NodeHandle>,
     /// The first node with free capacity, and the total number of tasks that fit.
     capacity: Option<(&'a Node, u64)>,
+    /// The latest time until which the task could use reserved capacity.
+    backfill_until: Option<Timestamp>,
 }
 
 const NAMES_MAX: usize = 10;
@@ -84,7 +87,10 @@ impl<'a> Survey<'a> {
             let (blocker, has) = match blocker(state, handle, node, class, &ties, step) {
                 Some(found) => found,
                 None => match reserved.tasks_that_fit(state, step, handle) {
-                    0 => (Blocker::Reserved, 0),
+                    0 => {
+                        survey.backfill_until = survey.backfill_until.max(reserved.usable_until(handle));
+                        (Blocker::Reserved, 0)
+                    }
                     tasks => {
                         survey.capacity.get_or_insert((node, 0)).1 += tasks;
                         survey.full.extend((state.placed_together(step) > 1).then_some(handle));
@@ -131,7 +137,21 @@ impl<'a> Survey<'a> {
             let frees_one_slot = matches!(blocker, Blocker::Full(_));
             !(needs_other_node_type && has_pool || frees_one_slot && state.placed_together(step) > 1)
         });
-        helpful.map(|(blocker, nodes)| advice(state, *blocker, nodes, class)).collect()
+        let by_blocker = helpful.map(|(blocker, nodes)| advice(state, *blocker, nodes, class));
+        self.timeout_advice(state, step).into_iter().chain(by_blocker).collect()
+    }
+
+    fn timeout_advice(&self, state: &State, step: &Step) -> Option<String> {
+        // One node may not be enough for a gang, and a service has no timeout.
+        if state.placed_together(step) > 1 || state.task_spec(step).service.is_some() {
+            return None;
+        }
+
+        let until = self.backfill_until.filter(|until| *until > state.time())?;
+        Some(format!(
+            "set a `timeout` that expires by {}, when the reserved capacity is needed",
+            until.rfc3339()
+        ))
     }
 
     pub(super) fn excluded(&self, state: &State, step: &Step) -> Vec<ExcludedNodes> {
@@ -393,9 +413,7 @@ fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, class: &RequestC
             let missing = resources::display(name, class.resources.get(resource) - nodes.nearest);
             format!("free up {missing} more {name} on node {node}, or add a node")
         }
-        Blocker::Reserved => {
-            "set a `timeout` that expires before the reserved capacity is needed, or add a node".to_owned()
-        }
+        Blocker::Reserved => "wait for the tasks that the capacity is reserved for, or add a node".to_owned(),
     }
 }
 

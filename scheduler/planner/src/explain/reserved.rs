@@ -5,6 +5,7 @@ use berth_state::{QuotaTree, State};
 use berth_types::id::{NodeHandle, StepHandle, TenantHandle};
 use berth_types::model::{Reservation, ReservationKind, Step};
 use berth_types::resources::Resources;
+use berth_types::time::Timestamp;
 
 /// The capacity that one step cannot use, because it is reserved for other steps or because other tenants
 /// limit how much of their guarantees they lend.
@@ -12,6 +13,8 @@ pub(super) struct ReservedCapacity {
     /// Quota usage, with earlier reservations counted as used.
     quotas: QuotaTree,
     on_nodes: BTreeMap<NodeHandle, Resources>,
+    /// For each of those nodes, the time until which other tasks may use its reserved capacity, if that is known.
+    usable_until: BTreeMap<NodeHandle, Option<Timestamp>>,
     /// The sum of all used and free resources in the cluster.
     cluster: Resources,
 }
@@ -19,8 +22,12 @@ pub(super) struct ReservedCapacity {
 impl ReservedCapacity {
     pub(super) fn for_step(state: &State, handle: StepHandle) -> ReservedCapacity {
         let quotas = state.index().quotas.clone();
-        let mut reserved =
-            ReservedCapacity { cluster: quotas.used().clone(), quotas, on_nodes: BTreeMap::new() };
+        let mut reserved = ReservedCapacity {
+            cluster: quotas.used().clone(),
+            quotas,
+            on_nodes: BTreeMap::new(),
+            usable_until: BTreeMap::new(),
+        };
         let nodes = state.tables().nodes().iter().take_while(|_| !reserved.quotas.unlent().is_empty());
         for (handle, node) in nodes.filter(|(_, node)| node.unschedulable_reason().is_none()) {
             let mut free = node.capacity.clone();
@@ -33,19 +40,27 @@ impl ReservedCapacity {
             let request = state.request_of(step);
             let tasks = reservation.tasks(state.placed_together(step));
             reserved.quotas.allocate(state.tenant_of_step(step), state.claim_of(step), tasks);
-            reservation
-                .nodes
-                .iter()
-                .for_each(|node| reserved.on_nodes.entry(*node).or_default().add(request));
+            reservation.nodes.iter().for_each(|node| reserved.add(*node, request, reservation.free_at));
         }
         for (other, nodes) in state.tables().kept_capacity().iter().filter(|(other, _)| **other != handle) {
             let step = state.step(*other);
             for node in nodes {
                 reserved.quotas.allocate(state.tenant_of_step(step), state.claim_of(step), 1);
-                reserved.on_nodes.entry(*node).or_default().add(state.request_of(step));
+                reserved.add(*node, state.request_of(step), None);
             }
         }
         reserved
+    }
+
+    fn add(&mut self, node: NodeHandle, request: &Resources, free_at: Option<Timestamp>) {
+        self.on_nodes.entry(node).or_default().add(request);
+        let until = self.usable_until.entry(node).or_insert(free_at);
+        *until = free_at.min(*until);
+    }
+
+    /// Returns the time by which a task's timeout must expire for it to use a node's reserved capacity, if any does.
+    pub(super) fn usable_until(&self, node: NodeHandle) -> Option<Timestamp> {
+        *self.usable_until.get(&node)?
     }
 
     pub(super) fn excess<'a>(&'a self, state: &'a State, step: &Step) -> Option<Excess<'a>> {

@@ -66,7 +66,10 @@ fn no_node(state: &State, task: &TaskSpec) -> Option<Obstacle> {
 }
 
 fn large_gang(state: &State, task: &TaskSpec) -> Option<Obstacle> {
-    task.placement.gang?;
+    if !task.placement.gang {
+        return None;
+    }
+
     let tasks = match &task.count {
         Count::Fixed(count) => u64::from(*count),
         Count::Each(values) => values.len() as u64,

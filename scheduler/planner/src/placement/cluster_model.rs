@@ -39,21 +39,21 @@ pub(super) struct ClusterModel<'a> {
     /// Steps that were considered ahead of their queue position because they have reserved or kept capacity.
     pub(super) served_early: BTreeMap<StepHandle, PendingStep<'a>>,
     /// The sum of all used and free resources in the cluster. It is needed to enforce lending limits.
-    cluster: Resources,
+    pub(super) cluster: Resources,
     /// For each run, the location chosen for its files in this pass, and the step whose placement determined
     /// it.
     pins: BTreeMap<RunHandle, (Affinity, StepHandle)>,
     /// The nodes of each service that this pass has considered.
     instances: BTreeMap<JobHandle, InstanceNodes>,
-    /// Whether an instance prefers nodes that have no other instance of its service.
-    pub(super) separates_instances: bool,
+    /// Whether to use as few nodes as possible, instead of separating the instances of a service and avoiding idle
+    /// autoscaled nodes.
+    pub(super) packs_only: bool,
 }
 
 /// The assignment of one task to a node.
-pub(super) struct Grant<'a> {
+pub(super) struct Grant {
     pub(super) step: StepHandle,
     pub(super) node: Slot,
-    pub(super) group: &'a Group,
 }
 
 /// The pending tasks of one step.
@@ -141,7 +141,7 @@ impl<'a> ClusterModel<'a> {
             cluster,
             pins: BTreeMap::new(),
             instances: BTreeMap::new(),
-            separates_instances: true,
+            packs_only: false,
         }
     }
 
@@ -179,7 +179,7 @@ impl<'a> ClusterModel<'a> {
         &mut self,
         max: usize,
         include: impl Fn(&Self, TenantHandle, &Resources) -> bool,
-    ) -> Vec<Grant<'a>> {
+    ) -> Vec<Grant> {
         let state = self.state;
         let mut grants = Vec::new();
         let kept = state.tables().kept_capacity().iter();
@@ -206,7 +206,7 @@ impl<'a> ClusterModel<'a> {
             {
                 self.assign(&mut pending, node);
                 self.charge(&pending, 1);
-                grants.push(Grant { step: handle, node, group: pending.group });
+                grants.push(Grant { step: handle, node });
             }
             self.served_early.insert(handle, pending);
         }
@@ -310,11 +310,6 @@ impl<'a> ClusterModel<'a> {
         self.pins.get(&pending.step.run).filter(|_| pending.pins_run()).map(|(bound, _)| bound)
     }
 
-    /// Returns whether a task would fit on the node if it were empty.
-    pub(super) fn is_large_enough(&self, pending: &PendingStep<'_>, node: Slot) -> bool {
-        pending.request.fits_into(&self.hosts.node(node).capacity)
-    }
-
     /// Picks the best of these nodes on which the next task fits.
     pub(super) fn choose(&mut self, pending: &mut PendingStep<'_>, mut nodes: NodeSet) -> Option<Slot> {
         if pending.leads_gang() {
@@ -332,12 +327,37 @@ impl<'a> ClusterModel<'a> {
             let spreader = pending.spreading.take().unwrap_or_else(|| self.spreader(pending, spread));
             pending.spreading.insert(spreader).narrow(&mut nodes);
         }
-        if self.separates_instances
+        if !self.packs_only
             && let Some((instances, index)) = self.instances_of(pending)
         {
             nodes = instances.least_occupied(&nodes, index);
         }
+        if !self.packs_only {
+            self.hosts.avoid_idle_instances(&mut nodes);
+        }
         self.hosts.best(nodes, pending.request)
+    }
+
+    /// Returns the first of `nodes` that can run the next task or gang together, ignoring free capacity. All of them must be
+    /// eligible, and a node is listed once for each task that it can take.
+    pub(super) fn first_feasible(&self, pending: &PendingStep<'_>, nodes: Vec<Slot>) -> Option<Vec<Slot>> {
+        let mut by_location: BTreeMap<Affinity, Vec<Slot>> = BTreeMap::new();
+        for node in nodes {
+            let location = if pending.pins_run() { self.location_on(pending, node) } else { Affinity::Any };
+            let chosen = by_location.entry(location).or_default();
+            chosen.push(node);
+            if chosen.len() == pending.group.gang_size as usize {
+                return Some(std::mem::take(chosen));
+            }
+        }
+        None
+    }
+
+    /// Returns where the task's files would be if it ran on this node.
+    fn location_on(&self, pending: &PendingStep<'_>, node: Slot) -> Affinity {
+        self.shared_dir(pending, node)
+            .cloned()
+            .map_or(Affinity::Node(self.hosts.handle(node)), Affinity::Shared)
     }
 
     fn spreader(&mut self, pending: &PendingStep<'_>, spread: &Spread) -> Spreader {
@@ -366,8 +386,7 @@ impl<'a> ClusterModel<'a> {
             instances.add(index, node);
         }
         if pending.pins_run() {
-            let shared = self.shared_dir(pending, node).cloned();
-            let bound = shared.map_or(Affinity::Node(self.hosts.handle(node)), Affinity::Shared);
+            let bound = self.location_on(pending, node);
             self.pins.entry(pending.step.run).or_insert((bound, pending.handle));
         }
     }

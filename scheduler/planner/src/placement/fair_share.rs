@@ -1,5 +1,7 @@
 //! Weighted fair sharing: the order in which tenants and their pending tasks are served.
 
+mod contention;
+
 use std::cmp::{Ordering, Reverse};
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BTreeMap, BinaryHeap, btree_map};
@@ -8,10 +10,11 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use berth_state::{Balance, Party, QuotaTree, State};
-use berth_types::id::{ResourceHandle, TenantHandle};
+use berth_types::id::{ResourceHandle, StepHandle, TenantHandle};
 use berth_types::resources::Resources;
 
 use super::cluster_model::demand::{Group, Position, Queue};
+use super::cluster_model::hosts::Hosts;
 use super::cluster_model::{ClusterModel, PendingStep};
 
 /// The result of trying to place a tenant's first pending step.
@@ -34,13 +37,18 @@ pub(super) fn serve_all<'a>(
     let queues = model.demand.queues().iter().filter(|(tenant, _)| include(**tenant));
     let mut cursors: Vec<(TenantHandle, QueueCursor<'a>)> =
         queues.map(|(tenant, queue)| (*tenant, QueueCursor::new(model, queue))).collect();
-    let request = |cursor: &QueueCursor<'a>| cursor.first.as_ref().map(|(_, pending)| pending.request);
+    let request = |cursor: &QueueCursor<'a>| {
+        cursor.first.as_ref().map(|(_, pending)| Next {
+            step: pending.handle,
+            request: pending.request,
+            tasks: pending.group.gang_size,
+        })
+    };
     let waiting = cursors.iter().map(|(tenant, cursor)| (*tenant, request(cursor)));
-    let mut fair_queue = FairQueue::new(model.state, &model.quotas, model.hosts.total().clone(), waiting);
+    let mut fair_queue = FairQueue::new(model.state, &model.quotas, model.hosts, waiting);
     while let Some(at) = fair_queue.next() {
         let cursor = &mut cursors[at].1;
         let (position, pending) = cursor.first.as_mut().expect("a queued tenant has a pending task");
-        let mut granted = 0;
         // A task that lacks permits is not demand for nodes, so it must not reserve or preempt anything.
         let result = if model.permits.allows(pending.group) {
             serve(model, *position, pending)
@@ -53,23 +61,26 @@ pub(super) fn serve_all<'a>(
             ServeResult::Blocked if model.is_narrowed(pending) => cursor.skip_step(model),
             ServeResult::Blocked => cursor.skip_group(model),
             ServeResult::Assigned => {
-                granted = pending.group.gang_size;
                 if pending.remaining == 0 {
                     cursor.skip_step(model);
                 }
             }
         }
-        fair_queue.advance(&model.quotas, granted.into(), request(cursor));
+        fair_queue.advance(&model.quotas, request(cursor));
     }
 }
 
 /// Returns the tenants with pending tasks, in the order in which they would be served now.
 pub fn tenant_order(state: &State) -> Vec<TenantHandle> {
     let quotas = &state.index().quotas;
-    let first = |tenant| state.queue_of(tenant).next().map(|key| state.request_of(state.step(key.step)));
+    let first = |tenant| {
+        let handle = state.queue_of(tenant).next()?.step;
+        let step = state.step(handle);
+        Some(Next { step: handle, request: state.request_of(step), tasks: state.placed_together(step) })
+    };
     let waiting: Vec<_> = quotas.accounts().map(|(tenant, _)| (tenant, first(tenant))).collect();
-    let mut fair_queue = FairQueue::new(state, quotas, state.capacity(), waiting.iter().copied());
-    std::iter::from_fn(|| fair_queue.next().inspect(|_| fair_queue.advance(quotas, 0, None)))
+    let mut fair_queue = FairQueue::new(state, quotas, &mut Hosts::of(state), waiting.iter().copied());
+    std::iter::from_fn(|| fair_queue.next().inspect(|_| fair_queue.advance(quotas, None)))
         .map(|at| waiting[at].0)
         .collect()
 }
@@ -83,11 +94,23 @@ struct FairQueue<'a> {
     total: Resources,
 }
 
+/// A tenant's next task or gang.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Next<'a> {
+    step: StepHandle,
+    request: &'a Resources,
+    tasks: u32,
+}
+
 struct Branch<'a> {
     party: Party,
-    name: &'a str,
     weight: u64,
-    grants: u64,
+    /// The current usage that no waiting rival could have had.
+    uncontended: Resources,
+    /// The dominant share of the recent usage, in microseconds of the whole cluster.
+    recent_us: u64,
+    /// Whether the recent usage exceeds the party's weighted part of that of the waiting siblings.
+    is_ahead: bool,
     parent: Option<usize>,
     children: BinaryHeap<Reverse<SortKey<'a>>>,
     /// For a leaf, the index of its tenant in the list passed to `new`.
@@ -101,22 +124,27 @@ struct SortKey<'a> {
     /// Whether the tenant's next task would exceed its guarantee.
     has_to_borrow: bool,
     /// The tenant's weighted share of the cluster. It counts all usage if the next task fits within the
-    /// guarantee, and otherwise only the usage above the guarantee.
+    /// guarantee, and otherwise only the usage above the guarantee. For a tenant that is ahead of its siblings, it
+    /// includes the next task, so that capacity which cannot be divided by weight goes to the others.
     share: Share,
-    grants: u64,
-    name: &'a str,
+    /// False if `share` adds the next task to running ones. That task only restores a balance, so it wins a tie.
+    yields: bool,
+    /// The recent usage divided by the weight.
+    recent: Share,
+    next: Next<'a>,
     branch: usize,
-    next: &'a Resources,
 }
 
 impl<'a> FairQueue<'a> {
-    /// Builds the queue. `waiting` yields each tenant with the resource request of its next task.
+    /// Builds the queue. `waiting` yields each tenant with its next task.
     fn new(
         state: &'a State,
         quotas: &QuotaTree,
-        total: Resources,
-        waiting: impl Iterator<Item = (TenantHandle, Option<&'a Resources>)>,
+        hosts: &mut Hosts,
+        waiting: impl Iterator<Item = (TenantHandle, Option<Next<'a>>)>,
     ) -> FairQueue<'a> {
+        let total = hosts.total().clone();
+        let mut uncontended = contention::uncontended_usage(state, hosts);
         let mut fair_queue = FairQueue { branches: Vec::new(), at_root: BinaryHeap::new(), total };
         let mut known = BTreeMap::new();
         let mut requests = BTreeMap::new();
@@ -129,27 +157,27 @@ impl<'a> FairQueue<'a> {
                 .chain(quotas.path(tenant).map(|(ancestor, _)| Party::Tree(ancestor)))
                 .collect();
             let mut parent = None;
-            let grants = state.tenant(tenant).grants;
-            for party @ (Party::Tree(owner) | Party::Own(owner)) in path.into_iter().rev() {
+            for party in path.into_iter().rev() {
                 let at = *known.entry(party).or_insert_with(|| {
-                    let name = &state.tenant(owner).name;
                     let weight = weight_of(state, party);
                     fair_queue.branches.push(Branch {
                         party,
-                        name,
                         weight,
-                        grants: 0,
+                        uncontended: uncontended.remove(&party).unwrap_or_default(),
+                        recent_us: recent_us(state, party, &fair_queue.total),
+                        is_ahead: false,
                         parent,
                         children: BinaryHeap::new(),
                         tenant_index,
                     });
                     fair_queue.branches.len() - 1
                 });
-                fair_queue.branches[at].grants += grants;
                 parent = Some(at);
             }
             requests.extend(parent.zip(request));
         }
+
+        fair_queue.mark_ahead();
         for at in (0..fair_queue.branches.len()).rev() {
             let sort_key = fair_queue.sort_key(quotas, at, requests.get(&at).copied());
             fair_queue.siblings(at).extend(sort_key);
@@ -157,17 +185,29 @@ impl<'a> FairQueue<'a> {
         fair_queue
     }
 
+    fn mark_ahead(&mut self) {
+        let mut sums: BTreeMap<Option<usize>, Share> = BTreeMap::new();
+        for branch in &self.branches {
+            let sum = sums.entry(branch.parent).or_insert(Share::new(0, 0));
+            sum.numerator += u128::from(branch.recent_us);
+            sum.denominator += u128::from(branch.weight);
+        }
+
+        for branch in &mut self.branches {
+            branch.is_ahead = Share::new(branch.recent_us, branch.weight) > sums[&branch.parent];
+        }
+    }
+
     /// Returns the index of the tenant to serve next.
     fn next(&self) -> Option<usize> {
         self.leaf().map(|at| self.branches[at].tenant_index)
     }
 
-    /// Requeues the tenant that was just served. `request` is the resource request of its next task, if it
+    /// Requeues the tenant that was just served. `request` is its next task, if it
     /// has one.
-    fn advance(&mut self, quotas: &QuotaTree, granted: u64, mut request: Option<&'a Resources>) {
+    fn advance(&mut self, quotas: &QuotaTree, mut request: Option<Next<'a>>) {
         let mut next = self.leaf();
         while let Some(at) = next {
-            self.branches[at].grants += granted;
             let sort_key = self.sort_key(quotas, at, request.take());
             next = self.branches[at].parent;
             let mut first = self.siblings(at).peek_mut().expect("the branch is first among its siblings");
@@ -189,18 +229,32 @@ impl<'a> FairQueue<'a> {
         &self,
         quotas: &QuotaTree,
         at: usize,
-        request: Option<&'a Resources>,
+        request: Option<Next<'a>>,
     ) -> Option<Reverse<SortKey<'a>>> {
-        let Branch { party, name, weight, grants, ref children, .. } = self.branches[at];
+        let Branch { party, weight, recent_us, is_ahead, ref uncontended, ref children, .. } =
+            self.branches[at];
         let next = request.or_else(|| children.peek().map(|first| first.0.next))?;
         let balance = quotas.balance(party);
-        let has_to_borrow = !balance.covers(next);
-        let share = if has_to_borrow {
-            Share::borrowed(balance, &self.total, weight)
-        } else {
-            Share::dominant(balance.used.iter(), &self.total, weight)
-        };
-        Some(Reverse(SortKey { has_to_borrow, share, grants, name, branch: at, next }))
+        let has_to_borrow = !balance.covers(next.request);
+
+        let mut used = balance.used.clone();
+        if is_ahead {
+            used.add(&next.request.times(next.tasks));
+        }
+        let counted = used.iter().map(|(resource, amount)| {
+            let guaranteed = if has_to_borrow { balance.guarantee.get(resource) } else { 0 };
+            (resource, amount.saturating_sub(guaranteed.max(uncontended.get(resource))))
+        });
+
+        let share = Share::dominant(counted, &self.total, weight);
+        Some(Reverse(SortKey {
+            has_to_borrow,
+            share,
+            yields: !is_ahead || balance.used == *uncontended,
+            recent: Share::new(recent_us, weight),
+            next,
+            branch: at,
+        }))
     }
 
     fn siblings(&mut self, at: usize) -> &mut BinaryHeap<Reverse<SortKey<'a>>> {
@@ -209,6 +263,13 @@ impl<'a> FairQueue<'a> {
             None => &mut self.at_root,
         }
     }
+}
+
+fn recent_us(state: &State, party: Party, total: &Resources) -> u64 {
+    let shares = state.recent_usage(party).filter_map(|(resource, amount_ms)| {
+        amount_ms.saturating_mul(1000).checked_div(total.get(resource).into())
+    });
+    u64::try_from(shares.max().unwrap_or(0)).unwrap_or(u64::MAX)
 }
 
 /// An exact fraction.

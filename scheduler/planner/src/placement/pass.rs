@@ -1,53 +1,48 @@
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use berth_types::command::TRANSITIONS_MAX;
-use berth_types::id::{StepHandle, TenantHandle};
+use berth_types::id::StepHandle;
 use berth_types::model::{Reservation, ReservationKind};
-use berth_types::resources::Resources;
-use berth_types::time::Timestamp;
 
-use super::cluster_model::demand::Group;
+use super::backfill::{Backfill, Waiter};
 use super::cluster_model::node_set::Slot;
 use super::cluster_model::{ClusterModel, Grant, PendingStep};
 use super::fair_share::{self, ServeResult};
 
-/// The number of recent task assignments to examine when checking whether a later task took capacity that a
-/// blocked task needs.
-const GRANTS_EXAMINED: usize = 32;
-/// The maximum number of steps recorded per tenant as overtaken by later tasks. More than one is recorded
-/// because some of them may not fit on any node.
-const OVERTAKEN_MAX: usize = 4;
-
-/// The overtaken steps of each tenant, in queue order. A step is overtaken if it did not fit, and a later
-/// task then took capacity that it needs.
-pub(super) type Overtaken = BTreeMap<TenantHandle, Vec<StepHandle>>;
-
 /// One placement pass. Free capacity only shrinks during a pass, so a task that does not fit is not tried
 /// again.
 pub(super) struct Pass<'a> {
-    pub(super) grants: Vec<Grant<'a>>,
+    pub(super) grants: Vec<Grant>,
+    backfill: Backfill<'a>,
     max: usize,
-    /// For each node, reserved capacity that other tasks may use until the given time.
-    gaps: BTreeMap<Slot, (Timestamp, Resources)>,
-    /// The steps that did not fit, each with the length of `grants` at that moment.
-    blocked: Vec<(StepHandle, &'a Group, usize)>,
+}
+
+/// What a placement pass would do now.
+pub(super) struct Trial {
+    pub(super) placed: BTreeSet<StepHandle>,
+    pub(super) waiters: Vec<Waiter>,
 }
 
 impl<'a> Pass<'a> {
     /// Places up to `max` tasks, exceeding that only to avoid splitting a gang.
-    pub(super) fn run(model: &mut ClusterModel<'a>, max: usize) -> Pass<'a> {
-        let mut pass = Pass { grants: Vec::new(), max, gaps: BTreeMap::new(), blocked: Vec::new() };
-        pass.serve_reservations(model, ReservationKind::Preempts);
+    pub(super) fn run(model: &mut ClusterModel<'a>, max: usize, backfill: Backfill<'a>) -> Pass<'a> {
+        let mut pass = Pass { grants: Vec::new(), backfill, max };
+        pass.serve_preemptors(model);
         let kept = model.serve_kept_capacity(max.saturating_sub(pass.grants.len()), |_, _, _| true);
         pass.grants.extend(kept);
-        pass.serve_reservations(model, ReservationKind::Waits);
+        let waiting = pass.serve_waiting(model);
+
         fair_share::serve_all(
             model,
             |_| true,
             |model, _, pending| {
+                if waiting.contains(&pending.handle) {
+                    return ServeResult::Blocked;
+                }
+
                 let result = pass.serve(model, pending, &[]);
                 if let ServeResult::Blocked = result {
-                    pass.blocked.push((pending.handle, pending.group, pass.grants.len()));
+                    pass.backfill.add_blocked(pending, None);
                 }
                 result
             },
@@ -55,31 +50,31 @@ impl<'a> Pass<'a> {
         pass
     }
 
-    /// Places the steps that have a reservation, and holds capacity for those that still do not fit. Capacity
-    /// freed by preemption is withheld from all other steps. Any other reserved capacity remains available to
-    /// earlier reservations, so two reservations cannot deadlock.
-    fn serve_reservations(&mut self, model: &mut ClusterModel<'a>, kind: ReservationKind) {
+    pub(super) fn into_trial(mut self, model: &mut ClusterModel<'a>) -> Trial {
+        self.backfill.reserve(model, &self.grants);
+        Trial {
+            placed: self.grants.iter().map(|grant| grant.step).collect(),
+            waiters: self.backfill.into_waiters(),
+        }
+    }
+
+    /// Places the steps for which attempts were preempted. Until they fit, their capacity is withheld from all others.
+    fn serve_preemptors(&mut self, model: &mut ClusterModel<'a>) {
         let mut all = Vec::new();
-        for (step, reservation) in
-            model.state.reservations().into_iter().filter(|(_, found)| found.kind == kind)
-        {
+        for (step, reservation, nodes) in reservations(model, ReservationKind::Preempts) {
             let Some(pending) = model.try_pending(step) else { continue };
-            let nodes: Vec<Slot> =
-                reservation.nodes.iter().filter_map(|node| model.hosts.slot(*node)).collect();
-            if reservation.kind == ReservationKind::Preempts {
-                nodes.iter().for_each(|node| model.hosts.allocate(*node, pending.request));
-            }
+            nodes.iter().for_each(|node| model.hosts.allocate(*node, pending.request));
             all.push((pending, reservation, nodes));
         }
+
         for (mut pending, reservation, mut nodes) in all {
-            if reservation.kind == ReservationKind::Preempts {
-                nodes.iter().for_each(|node| model.hosts.release(*node, pending.request));
-            }
+            nodes.iter().for_each(|node| model.hosts.release(*node, pending.request));
             // An earlier reservation may have taken the permits.
             if !model.permits.allows(pending.group) {
                 model.served_early.insert(pending.handle, pending);
                 continue;
             }
+
             let allowed = model.permits.tasks_allowed(pending.group).min(pending.remaining);
             let mut tasks = reservation.tasks(pending.group.gang_size).min(allowed);
             while tasks > 0 && matches!(self.serve(model, &mut pending, &nodes), ServeResult::Assigned) {
@@ -90,34 +85,38 @@ impl<'a> Pass<'a> {
                     );
                 }
             }
+
             if tasks > 0 {
                 model.charge(&pending, tasks);
-                nodes.iter().for_each(|node| self.hold(model, *node, pending.request, reservation));
+                nodes.iter().for_each(|node| model.hosts.allocate(*node, pending.request));
                 pending.remaining = 0;
             }
             model.served_early.insert(pending.handle, pending);
         }
     }
 
-    fn hold(
-        &mut self,
-        model: &mut ClusterModel<'a>,
-        node: Slot,
-        request: &Resources,
-        reservation: &Reservation,
-    ) {
-        model.hosts.allocate(node, request);
-        if let Some(free_at) = reservation.free_at {
-            self.gaps.entry(node).or_insert((free_at, Resources::NONE)).1.add(request);
+    /// Serves the steps that have kept their turn, oldest reservation first. Returns those that still have to wait.
+    fn serve_waiting(&mut self, model: &mut ClusterModel<'a>) -> BTreeSet<StepHandle> {
+        let mut waiting = BTreeSet::new();
+        for (step, reservation, nodes) in reservations(model, ReservationKind::Waits) {
+            let Some(mut pending) = model.try_pending(step) else { continue };
+            if !self.backfill.blocks_higher_priority(model, &pending, &nodes)
+                && !matches!(self.serve(model, &mut pending, &[]), ServeResult::Assigned)
+            {
+                self.backfill.add_blocked(&pending, Some(reservation));
+                waiting.insert(step);
+            }
+            model.served_early.insert(step, pending);
         }
+        waiting
     }
 
-    /// Places a step's next task or whole gang, trying the `reserved` nodes first.
+    /// Places a step's next task or whole gang, trying the `preferred` nodes first.
     fn serve(
         &mut self,
         model: &mut ClusterModel<'a>,
         pending: &mut PendingStep<'a>,
-        reserved: &[Slot],
+        preferred: &[Slot],
     ) -> ServeResult {
         let gang_size = pending.group.gang_size;
         let before = pending.assigned.len();
@@ -126,93 +125,88 @@ impl<'a> Pass<'a> {
         if granted > 0 && (granted >= self.max || granted + gang_size as usize > TRANSITIONS_MAX) {
             return ServeResult::Stop;
         }
-        if model.excess(pending).is_some() {
+
+        if model.excess(pending).is_some()
+            || !assign(model, pending, preferred)
+            || !self.avoid_reservations(model, pending, before)
+        {
             return ServeResult::Blocked;
         }
-        for _ in 0..gang_size {
-            let Some(node) = self.node_for(model, pending, reserved) else {
-                model.unassign(pending, before);
-                return ServeResult::Blocked;
-            };
-            model.assign(pending, node);
-        }
+
         model.charge(pending, gang_size);
-        self.grants.extend(pending.assigned[before..].iter().map(|&node| Grant {
-            step: pending.handle,
-            node,
-            group: pending.group,
-        }));
+        self.grants
+            .extend(pending.assigned[before..].iter().map(|&node| Grant { step: pending.handle, node }));
         ServeResult::Assigned
     }
 
-    fn node_for(
-        &self,
+    /// Moves the step's assignments after the first `before` out of capacity in which they would delay an earlier step.
+    /// If that is impossible, undoes them and returns false.
+    fn avoid_reservations(
+        &mut self,
         model: &mut ClusterModel<'a>,
         pending: &mut PendingStep<'a>,
-        reserved: &[Slot],
-    ) -> Option<Slot> {
-        if model.hosts.is_known_unfit(pending.group.class) {
-            return self.gap_for(model, pending);
+        before: usize,
+    ) -> bool {
+        if self.backfill.has_blocked() {
+            let nodes = pending.assigned[before..].to_vec();
+            model.unassign(pending, before);
+            self.backfill.reserve(model, &self.grants);
+            nodes.into_iter().for_each(|node| model.assign(pending, node));
         }
-        let eligible = model.eligible(pending);
-        let fits = |node: &Slot| eligible.contains(*node) && model.hosts.fits(*node, pending.request);
-        let own = reserved.iter().copied().filter(fits).min();
-        own.or_else(|| model.choose(pending, eligible)).or_else(|| {
-            model.hosts.cache_if_unfit(model.state, pending.group.class);
-            self.gap_for(model, pending)
-        })
-    }
 
-    /// Finds a node with idle reserved capacity that the task can use, because its timeout expires before the
-    /// reservation needs that capacity.
-    fn gap_for(&self, model: &mut ClusterModel<'a>, pending: &PendingStep<'a>) -> Option<Slot> {
-        let ends_at = model.state.time() + pending.group.timeout?;
-        let eligible = model.eligible(pending);
-        let mut in_time =
-            self.gaps.iter().filter(|(node, (until, _))| ends_at <= *until && eligible.contains(**node));
-        let found = in_time.find(|(node, (_, reserved))| {
-            let idle = |resource| model.hosts.free(**node, resource) + i128::from(reserved.get(resource));
-            pending.request.iter().all(|(resource, amount)| idle(resource) >= amount.into())
-        });
-        found.map(|(node, _)| *node)
-    }
-
-    /// Records the steps that did not fit while later tasks took capacity that they need. Tenants that
-    /// already have such steps recorded are skipped.
-    pub(super) fn record_overtaken(&self, model: &mut ClusterModel<'a>, overtaken: &mut Overtaken) {
-        let mut found = Overtaken::new();
-        for &(step, group, before) in
-            self.blocked.iter().take_while(|(.., before)| *before < self.grants.len())
-        {
-            let has_enough = found.get(&group.tenant).is_some_and(|steps| steps.len() >= OVERTAKEN_MAX);
-            if !has_enough
-                && !overtaken.contains_key(&group.tenant)
-                && was_overtaken(model, step, group, &self.grants[before..])
-            {
-                found.entry(group.tenant).or_default().push(step);
-            }
+        if self.backfill.refuse_quota(model, pending) {
+            model.unassign(pending, before);
+            return false;
         }
-        overtaken.extend(found);
+        if !self.backfill.is_reserved(&pending.assigned[before..]) {
+            return true;
+        }
+
+        let closed = self.backfill.closed_to(pending);
+        let wanted = pending.assigned[before..].to_vec();
+        model.unassign(pending, before);
+        self.backfill.withheld(&closed).for_each(|(node, amounts)| model.hosts.allocate(*node, amounts));
+        let fits = assign(model, pending, &[]);
+        self.backfill.withheld(&closed).for_each(|(node, amounts)| model.hosts.release(*node, amounts));
+
+        if fits {
+            self.backfill.note_backfill(pending, before);
+        } else {
+            self.backfill.note_refusal(&closed, &wanted);
+        }
+        fits
     }
 }
 
-fn was_overtaken<'a>(
-    model: &mut ClusterModel<'a>,
-    step: StepHandle,
-    group: &'a Group,
-    later: &[Grant<'a>],
-) -> bool {
-    let pending = model.pending(step, group);
-    let eligible = model.eligible(&pending);
-    let mut later = later.iter().rev().take(GRANTS_EXAMINED);
-    let Some(excess) = model.excess(&pending) else {
-        return later
-            .any(|grant| eligible.contains(grant.node) && model.is_large_enough(&pending, grant.node));
+/// Returns the recorded reservations of one kind in the order in which they are served, each with its nodes.
+fn reservations<'a>(
+    model: &ClusterModel<'a>,
+    kind: ReservationKind,
+) -> Vec<(StepHandle, &'a Reservation, Vec<Slot>)> {
+    let slots = |reservation: &Reservation| {
+        reservation.nodes.iter().filter_map(|node| model.hosts.slot(*node)).collect()
     };
-    let resource = model.state.index().resources().get(excess.resource);
-    later.any(|grant| {
-        let request = &grant.group.request;
-        model.quotas.is_within(grant.group.tenant, excess.owner)
-            && resource.is_none_or(|resource| request.get(*resource) > 0)
-    })
+    let of_kind = model.state.reservations().into_iter().filter(|(_, reservation)| reservation.kind == kind);
+    of_kind.map(|(step, reservation)| (step, reservation, slots(reservation))).collect()
+}
+
+/// Assigns a step's next task or whole gang to free capacity. Returns false and assigns nothing if it does not fit.
+fn assign(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>, preferred: &[Slot]) -> bool {
+    if model.hosts.is_known_unfit(pending.group.class) {
+        return false;
+    }
+
+    let before = pending.assigned.len();
+    for _ in 0..pending.group.gang_size {
+        let eligible = model.eligible(pending);
+        let fits = |node: &Slot| eligible.contains(*node) && model.hosts.fits(*node, pending.request);
+        let own = preferred.iter().copied().filter(fits).min();
+        let Some(node) = own.or_else(|| model.choose(pending, eligible)) else {
+            model.unassign(pending, before);
+            model.hosts.cache_if_unfit(model.state, pending.group.class);
+            return false;
+        };
+        model.assign(pending, node);
+    }
+    true
 }

@@ -7,11 +7,16 @@ use berth_types::id::{AttemptHandle, RunHandle, StepHandle, TaskHandle};
 use berth_types::model::Step;
 use berth_types::time::Timestamp;
 
+use super::backfill::Backfill;
 use super::cluster_model::ClusterModel;
 use super::cluster_model::demand::Demand;
 use super::cluster_model::hosts::Hosts;
 use super::pass::Pass;
 use super::preemption::{PreemptionPass, PreemptionState};
+
+/// The number of blocked steps for which a pass of each kind looks for a new reservation.
+const PLACEMENT_SEARCHES: usize = 4;
+const PREEMPTION_SEARCHES: usize = 128;
 
 /// The leader's incremental index of pending tasks and free capacity. It is built from the state at the start
 /// of a term and then updated from events. A placement pass always gives the same result as it would with a
@@ -21,7 +26,7 @@ pub struct Planner {
     hosts: Hosts,
     pub(super) demand: Demand,
     preemption: PreemptionState,
-    separates_instances: bool,
+    packs_only: bool,
 }
 
 /// Tracks which of a step's tasks the current pass has already placed.
@@ -39,13 +44,13 @@ impl Planner {
             hosts: Hosts::of(state),
             demand: Demand::of(state),
             preemption: PreemptionState::default(),
-            separates_instances: true,
+            packs_only: false,
         }
     }
 
     /// Builds a planner that packs the instances of a service like other tasks, to find out how few nodes they need.
     pub(crate) fn packing(state: &State) -> Planner {
-        Planner { separates_instances: false, ..Planner::new(state) }
+        Planner { packs_only: true, ..Planner::new(state) }
     }
 
     /// Applies events. `state` must be at least as recent as the events.
@@ -114,9 +119,9 @@ impl Planner {
     pub fn pass(&mut self, state: &State, max: usize) -> Vec<Placement> {
         self.refresh(state);
         let mut model = ClusterModel::new(state, &self.demand, &mut self.hosts);
-        model.separates_instances = self.separates_instances;
-        let pass = Pass::run(&mut model, max.min(TRANSITIONS_MAX));
-        pass.record_overtaken(&mut model, &mut self.preemption.overtaken);
+        model.packs_only = self.packs_only;
+        let pass =
+            Pass::run(&mut model, max.min(TRANSITIONS_MAX), Backfill::new(state.time(), PLACEMENT_SEARCHES));
         let mut cursors: BTreeMap<StepHandle, TaskCursor> = BTreeMap::new();
         let placements = pass.grants.iter().map(|grant| {
             let step = state.step(grant.step);
@@ -137,11 +142,16 @@ impl Planner {
             return Vec::new();
         }
         self.refresh(state);
-        PreemptionPass::run(
-            &mut ClusterModel::after_stops(state, &self.demand, &mut self.hosts),
-            &mut self.preemption,
-            now,
-        )
+
+        // A trial placement pass finds the reservations, so that the two kinds of pass cannot disagree.
+        let size = self.min_pass_size();
+        let mut model = ClusterModel::new(state, &self.demand, &mut self.hosts);
+        let trial =
+            Pass::run(&mut model, size, Backfill::new(now, PREEMPTION_SEARCHES)).into_trial(&mut model);
+        self.hosts.refresh(state);
+
+        let mut model = ClusterModel::after_stops(state, &self.demand, &mut self.hosts);
+        PreemptionPass::run(&mut model, &trial, &mut self.preemption, now)
     }
 
     fn touch_task(&mut self, state: &State, task: TaskHandle) {

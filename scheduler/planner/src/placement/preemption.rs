@@ -1,7 +1,6 @@
-//! The preemption pass: preempts attempts on behalf of tenants that are below their guarantee, and reserves
-//! nodes for starved tasks.
+//! The preemption pass: preempts attempts on behalf of tenants that are below their guarantee, and records
+//! the reservations of blocked steps.
 
-mod reservation;
 mod victims;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,15 +11,12 @@ use berth_types::model::{Reservation, ReservationKind};
 use berth_types::time::{Millis, Timestamp};
 
 use super::cluster_model::demand::Position;
-use super::cluster_model::node_set::{NO_NODES, Slot};
+use super::cluster_model::node_set::{NO_NODES, NodeSet, Slot};
 use super::cluster_model::{ClusterModel, PendingStep};
 use super::fair_share::{self, ServeResult};
-use super::pass::Overtaken;
-use reservation::{Expirations, Reserver};
+use super::pass::Trial;
 use victims::{VictimSearch, overcommitted_on};
 
-/// The maximum number of tenants for which one pass looks for capacity to reserve.
-const NEW_RESERVATIONS_MAX: usize = 8;
 /// The maximum time for which the preemption pass skips a step after finding nothing to preempt for it.
 const SKIPPED_MAX: Millis = Millis::from_secs(30);
 
@@ -28,14 +24,10 @@ const SKIPPED_MAX: Millis = Millis::from_secs(30);
 /// delay.
 #[derive(Debug, Default)]
 pub(super) struct PreemptionState {
-    pub(super) overtaken: Overtaken,
-    /// The tenant at which the next pass resumes scanning `overtaken`.
-    next_overtaken: u32,
     /// Steps for which no attempts to preempt were found in a pass that exhausted its work budget. They are
     /// skipped so that other steps get a chance.
     skipped: BTreeSet<StepHandle>,
     skipped_until: Timestamp,
-    expirations: Expirations,
     start: Slot,
 }
 
@@ -43,72 +35,86 @@ pub(super) struct PreemptionState {
 pub(super) struct PreemptionPass {
     now: Timestamp,
     changes: Vec<Reserve>,
-    reserver: Reserver,
-    /// For each tenant, the step whose reservation is waiting for attempts to finish, and whether that step
-    /// fits within a guarantee.
-    waits_for: BTreeMap<TenantHandle, (Position, bool)>,
+    /// The nodes of the reservations in `waits_for`.
+    reserved: NodeSet,
+    /// For each tenant, the step whose reservation is waiting for attempts to finish.
+    waits_for: BTreeMap<TenantHandle, Position>,
 }
 
 impl PreemptionPass {
     pub(super) fn run(
         model: &mut ClusterModel<'_>,
+        trial: &Trial,
         carried: &mut PreemptionState,
         now: Timestamp,
     ) -> Vec<Reserve> {
         let mut pass = PreemptionPass {
             now,
             changes: Vec::new(),
-            reserver: Reserver::default(),
+            reserved: NodeSet::default(),
             waits_for: BTreeMap::new(),
         };
-        pass.check_reservations(model, carried);
+        pass.check_preemptors(model);
+        pass.record_waiting(model, trial);
         // Kept capacity that is borrowed can be reclaimed, like that of a running attempt.
         model.serve_kept_capacity(usize::MAX, ClusterModel::covers);
         pass.preempt(model, carried);
-        pass.reserve_for_overtaken(model, carried);
         pass.changes
     }
 
-    fn check_reservations(&mut self, model: &mut ClusterModel<'_>, carried: &mut PreemptionState) {
+    /// Drops the reservations of steps that have left the queue, and of preemptors that no longer fit.
+    fn check_preemptors(&mut self, model: &mut ClusterModel<'_>) {
         for (step, _) in model.state.tables().reservations().iter() {
             if model.state.queue_key(*step).is_none() {
                 self.set(*step, None);
             }
         }
-        let mut to_renew = Vec::new();
+
         for (step, reservation) in model.state.reservations() {
-            let Some(mut pending) = model.try_pending(step) else {
-                self.set(step, None);
+            if reservation.kind != ReservationKind::Preempts {
                 continue;
-            };
-            match reservation.kind {
-                ReservationKind::Preempts if reassign(model, &mut pending, reservation) => {
-                    drop(model.served_early.insert(step, pending))
-                }
-                ReservationKind::Preempts => self.set(step, None),
-                ReservationKind::Waits => {
-                    carried.overtaken.remove(&pending.group.tenant);
-                    if carried.expirations.expire(pending.group.tenant, step, reservation, self.now)
-                        || self.reserver.blocks_higher_priority(model, &pending, reservation)
-                    {
-                        self.set(step, None);
-                    } else if self.reserver.keep(model, &pending, reservation) {
-                        self.waits_for.extend(
-                            model
-                                .state
-                                .queue_key(step)
-                                .map(|key| (key.tenant, ((key.rank, step), model.is_covered(&pending)))),
-                        );
-                    } else {
-                        to_renew.push((pending, reservation.since));
-                    }
-                }
+            }
+            if let Some(mut pending) = model.try_pending(step)
+                && reassign(model, &mut pending, reservation)
+            {
+                model.served_early.insert(step, pending);
+            } else {
+                self.set(step, None);
             }
         }
-        for (count, (mut pending, since)) in to_renew.into_iter().enumerate() {
-            let renewed =
-                (count < NEW_RESERVATIONS_MAX).then(|| self.reserver.reserve(model, &mut pending, since));
-            self.set(pending.handle, renewed.flatten());
+    }
+
+    /// Records the reservations that a placement pass would make now, except for steps that it is about to place.
+    fn record_waiting(&mut self, model: &ClusterModel<'_>, trial: &Trial) {
+        let state = model.state;
+        let mut kept = trial.placed.clone();
+
+        // Time alone can admit a task. Recording a reservation again advances the state's time, and causes a pass.
+        let needs_pass = !trial.placed.is_empty() && self.now > state.time();
+        for waiter in &trial.waiters {
+            let Some(key) = state.queue_key(waiter.step) else { continue };
+            let recorded = state.tables().reservations().get(&waiter.step);
+            if !kept.insert(waiter.step)
+                || recorded.is_some_and(|recorded| recorded.kind == ReservationKind::Preempts)
+            {
+                continue;
+            }
+
+            if needs_pass || recorded != Some(&waiter.reservation) {
+                self.set(waiter.step, Some(waiter.reservation.clone()));
+            }
+            if recorded.is_some() && !waiter.is_stalled {
+                self.waits_for.insert(key.tenant, (key.rank, key.step));
+                self.reserved.add(
+                    &waiter.reservation.nodes.iter().filter_map(|node| model.hosts.slot(*node)).collect(),
+                );
+            }
+        }
+
+        for (step, reservation) in state.reservations() {
+            if reservation.kind == ReservationKind::Waits && !kept.contains(&step) {
+                self.set(step, None);
+            }
         }
     }
 
@@ -120,7 +126,12 @@ impl PreemptionPass {
         let quotas = &model.state.index().quotas;
         // Under contention, capacity that looks free may be reserved or still in use, so a placement pass
         // would not assign it.
-        let is_contended = !self.waits_for.is_empty()
+        let is_contended = model
+            .state
+            .tables()
+            .reservations()
+            .iter()
+            .any(|(_, reservation)| reservation.kind == ReservationKind::Waits)
             || !model.state.index().stopping().is_empty()
             || !model.state.tables().kept_capacity().is_empty();
         let is_guaranteed = |tenant| quotas.is_guaranteed(tenant);
@@ -130,14 +141,13 @@ impl PreemptionPass {
             }
             let own = self.waits_for.get(&pending.group.tenant).copied();
             let is_covered = model.is_covered(pending);
-            let is_behind_own =
-                own.is_some_and(|(reserved, covered)| reserved < position && (covered || !is_covered));
+            let is_behind_own = own.is_some_and(|reserved| reserved < position) && !is_covered;
             if is_behind_own || carried.skipped.contains(&pending.handle) {
                 return ServeResult::Blocked;
             }
             // A task that fits within a guarantee may take nodes that are reserved for other steps.
-            let is_own = own.is_some_and(|(reserved, _)| reserved == position);
-            let except = if is_covered || is_own { &NO_NODES } else { &self.reserver.nodes };
+            let is_own = own == Some(position);
+            let except = if is_covered || is_own { &NO_NODES } else { &self.reserved };
             let has_budget = !search.is_half_used();
             let Some(victims) = search.find_victims(model, pending, except) else {
                 unsuccessful.extend(
@@ -173,32 +183,10 @@ impl PreemptionPass {
         }
         let needed = search.finish(model);
         found.iter_mut().for_each(|change| change.victims.retain(|(attempt, _)| needed.contains(attempt)));
+        self.changes.retain(|change| {
+            change.reservation.is_none() || found.iter().all(|other| other.step != change.step)
+        });
         self.changes.extend(found);
-    }
-
-    fn reserve_for_overtaken(&mut self, model: &mut ClusterModel<'_>, carried: &mut PreemptionState) {
-        let now = self.now;
-        let mut earlier = std::mem::take(&mut carried.overtaken);
-        let later = earlier.split_off(&TenantHandle(carried.next_overtaken));
-        for (tenant, steps) in later
-            .into_iter()
-            .chain(earlier)
-            .filter(|(tenant, _)| !carried.expirations.is_backing_off(*tenant, now))
-            .take(NEW_RESERVATIONS_MAX)
-        {
-            carried.next_overtaken = tenant.0 + 1;
-            for step in steps {
-                let has_one = model.state.tables().reservations().get(&step).is_some()
-                    || self.changes.iter().any(|change| change.step == step);
-                let pending = model.try_pending(step).filter(|_| !has_one);
-                if let Some(reservation) =
-                    pending.and_then(|mut pending| self.reserver.reserve(model, &mut pending, self.now))
-                {
-                    self.set(step, Some(reservation));
-                    break;
-                }
-            }
-        }
     }
 
     fn set(&mut self, step: StepHandle, reservation: Option<Reservation>) {

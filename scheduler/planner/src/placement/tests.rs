@@ -1,8 +1,11 @@
 //! Placement tests, all run through the state machine. A prefix such as `d4_` refers to a worked example in
 //! `scheduler/planner/fair-share.md`.
 
+mod advice;
+mod backfill;
 mod binding;
 mod fit;
+mod gangs;
 mod order;
 mod planner;
 mod preemption;
@@ -11,6 +14,7 @@ mod random;
 mod semaphores;
 mod services;
 mod week;
+mod weights;
 
 use berth_state::State;
 use berth_state::testing::{Cluster, submit};
@@ -27,6 +31,9 @@ use berth_types::time::Millis;
 
 use super::Planner;
 use crate::explain;
+
+const SECOND: Millis = Millis::from_secs(1);
+const HOUR: Millis = Millis::from_secs(3600);
 
 /// A test cluster with its leader's planner.
 struct TestLeader {
@@ -138,8 +145,13 @@ fn tasks(count: u32, request: &str) -> TaskSpec {
     TaskSpec { resources: amounts(request), ..array("a", count) }
 }
 
+fn timeout(seconds: u64, mut task: TaskSpec) -> TaskSpec {
+    task.runtime.timeout = Some(Millis::from_secs(seconds));
+    task
+}
+
 fn gang(mut task: TaskSpec) -> TaskSpec {
-    task.placement.gang = Some(Millis::from_secs(3600));
+    task.placement.gang = true;
     task
 }
 
@@ -214,6 +226,32 @@ impl TestLeader {
         tenants.map(|name| {
             self.state().index().quotas.account(self.state().tenant_named(name).unwrap()).own.running
         })
+    }
+
+    /// Lets `ticks` periods pass, and settles after each. An attempt finishes after the duration of its run in
+    /// `durations`, counted in periods, or else never. Returns how many attempt-periods each of those runs got.
+    fn run_for<const N: usize>(
+        &mut self,
+        ticks: u64,
+        period: Millis,
+        durations: [(RunHandle, u64); N],
+    ) -> [usize; N] {
+        let mut used = [0; N];
+        self.settle();
+        for _ in 0..ticks {
+            self.cluster.sleep(period);
+            self.apply(Command::Advance);
+            for ((run, duration), used) in durations.into_iter().zip(&mut used) {
+                for attempt in self.attempts_of(run) {
+                    *used += 1;
+                    if self.cluster.now.since(self.state().attempt(attempt).placed).0 >= duration * period.0 {
+                        self.end(attempt, EndReason::Succeeded);
+                    }
+                }
+            }
+            self.settle();
+        }
+        used
     }
 
     /// Runs a preemption pass and returns whether it changed anything.

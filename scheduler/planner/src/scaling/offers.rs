@@ -21,7 +21,7 @@ fn all(state: &State) -> impl Iterator<Item = PoolCapacity<'_>> {
         let scaling = record.spec.scaling.as_ref()?;
         let headroom =
             scaling.max.saturating_sub(state.count_instances(pool, |state| state == InstanceState::Up));
-        Some(PoolCapacity { pool, scaling, facts: simulation::expected(record)?, headroom })
+        Some(PoolCapacity { pool, scaling, facts: simulation::expected(record, state.time())?, headroom })
     })
 }
 
@@ -66,7 +66,7 @@ fn progress(
         0 if state.pool_size(pool) >= scaling.max => {
             format!("pool `{pool}` is at its maximum size of {}", scaling.max)
         }
-        _ if fails => format!("the provider of pool `{pool}` is failing: see `berth pool show {pool}`"),
+        _ if fails => format!("pool `{pool}` is failing to add nodes: see `berth pool show {pool}`"),
         0 => format!("pool `{pool}` can still grow"),
         1 => format!("pool `{pool}` has requested 1 more instance"),
         pending => format!("pool `{pool}` has requested {pending} more instances"),

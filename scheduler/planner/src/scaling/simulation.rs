@@ -2,14 +2,15 @@
 //! hypothetical nodes. Tasks that are blocked by a quota, by their files or by the node type therefore
 //! trigger no scale-up.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use berth_state::State;
 use berth_state::forecast::{assume_packing, assume_recovered, simulate};
 use berth_types::command::{Command, Registration, TRANSITIONS_MAX};
 use berth_types::encoding::level;
 use berth_types::id::{JournalId, NodeHandle};
-use berth_types::model::{NodeFacts, Packing, Pool};
+use berth_types::model::{NodeFacts, Packing, Pool, PoolFailureCause};
+use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Timestamp;
 
 use crate::placement::Planner;
@@ -18,57 +19,112 @@ use crate::placement::Planner;
 /// running.
 const PLACEMENTS_MAX: usize = 100_000;
 
+/// What new instances would leave unused, in millionths. Less is better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Waste {
+    /// The part of the instances that have a kind of device, such as GPUs, which none of their tasks uses.
+    unused_devices: u128,
+    /// The unused part of a resource, averaged over the instances and their resources.
+    unused: u128,
+}
+
+#[derive(Clone)]
 pub(super) struct Simulation {
     copy: State,
     now: Timestamp,
-    /// The nodes that received a task.
-    needed: BTreeSet<NodeHandle>,
+    /// The number of tasks that each node received, if any.
+    needed: BTreeMap<NodeHandle, usize>,
+    /// The instances that each pool could request.
+    added: BTreeMap<String, Vec<NodeHandle>>,
     placed: usize,
-    placed_per_node: usize,
 }
 
 impl Simulation {
     /// Starts a simulation by placing the pending tasks on the existing nodes, and then on the instances that
     /// are still starting.
     pub(super) fn new(state: &State, now: Timestamp) -> Simulation {
-        let mut simulation =
-            Simulation { copy: state.clone(), now, needed: BTreeSet::new(), placed: 0, placed_per_node: 0 };
+        let mut simulation = Simulation {
+            copy: state.clone(),
+            now,
+            needed: BTreeMap::new(),
+            added: BTreeMap::new(),
+            placed: 0,
+        };
         // Simulate bin packing, because a `spread` pool would put a task on every hypothetical node.
         for (name, _) in state.tables().pools().iter().filter(|(_, pool)| pool.spec.scaling.is_some()) {
             assume_packing(&mut simulation.copy, name, Packing::BinPack);
         }
         simulation.place();
-        let pending = state.tables().instances().iter().filter(|(_, instance)| instance.state.is_pending());
+        let pending = state
+            .tables()
+            .instances()
+            .iter()
+            .filter(|(_, instance)| instance.state.is_pending() && instance.error.is_none());
         if pending.filter_map(|(_, instance)| simulation.add_node(&instance.pool)).count() > 0 {
             simulation.place();
         }
         simulation
     }
 
-    /// Adds up to `headroom` instances to a pool. Returns how many of them received tasks, and how many tasks
-    /// were placed.
-    pub(super) fn grow(&mut self, pool: &str, headroom: u32) -> (u32, usize) {
-        let before = self.placed;
-        let nodes: Vec<NodeHandle> = (0..headroom).map_while(|_| self.add_node(pool)).collect();
+    /// Adds up to `count` instances to a pool, and places tasks on them.
+    pub(super) fn grow(&mut self, pool: &str, count: u32) {
+        let nodes: Vec<NodeHandle> = (0..count).map_while(|_| self.add_node(pool)).collect();
         if !nodes.is_empty() {
             self.place();
         }
-        (nodes.iter().map(|node| u32::from(self.needed.contains(node))).sum(), self.placed - before)
+        self.added.entry(pool.to_owned()).or_default().extend(nodes);
+    }
+
+    /// Returns what [`Simulation::grow`] would waste, or `None` if no new instance would receive a task.
+    pub(super) fn try_growth(&self, pool: &str, count: u32) -> Option<Waste> {
+        const WHOLE: u128 = 1_000_000;
+        let mut trial = Simulation { added: BTreeMap::new(), ..self.clone() };
+        trial.grow(pool, count);
+
+        let state = &trial.copy;
+        let mut devices = Vec::new();
+        let mut unused = Vec::new();
+        for node in trial.needed_in(pool) {
+            let mut wastes_device = false;
+            for (resource, capacity) in state.node(node).capacity.iter() {
+                let used = state.index().used_on(node).get(resource);
+                wastes_device |= used == 0 && ![CPU, MEMORY].contains(&state.resource_name(resource));
+                unused.push(WHOLE * u128::from(capacity.saturating_sub(used)) / u128::from(capacity));
+            }
+            devices.push(WHOLE * u128::from(wastes_device));
+        }
+
+        let mean = |parts: &[u128]| parts.iter().sum::<u128>().checked_div(parts.len() as u128);
+        Some(Waste { unused_devices: mean(&devices)?, unused: mean(&unused).unwrap_or(0) })
+    }
+
+    /// Returns how many of a pool's added instances received tasks, and the number of those tasks.
+    pub(super) fn demand_for(&self, pool: &str) -> (u32, usize) {
+        self.needed_in(pool)
+            .fold((0, 0), |(instances, tasks), node| (instances + 1, tasks + self.needed[&node]))
+    }
+
+    fn needed_in(&self, pool: &str) -> impl Iterator<Item = NodeHandle> {
+        self.added.get(pool).into_iter().flatten().copied().filter(|node| self.needed.contains_key(node))
     }
 
     /// Returns whether the named node received a task.
     pub(super) fn needs(&self, name: &str) -> bool {
-        self.copy.node_named(name).is_some_and(|node| self.needed.contains(&node))
+        self.copy.node_named(name).is_some_and(|node| self.needed.contains_key(&node))
     }
 
     fn is_finished(&self) -> bool {
-        self.copy.index().queue().is_empty() || self.placed + self.placed_per_node >= PLACEMENTS_MAX
+        self.copy.index().queue().is_empty() || self.placed >= PLACEMENTS_MAX
     }
 
     /// Adds a hypothetical node to a pool. Returns `None` if the simulation is finished or the cluster would
     /// reject the node.
     fn add_node(&mut self, pool: &str) -> Option<NodeHandle> {
-        let facts = expected(self.copy.pool(pool).filter(|_| !self.is_finished())?)?;
+        if self.is_finished() {
+            return None;
+        }
+
+        let facts = expected(self.copy.pool(pool)?, self.now)?;
         // The space in the name avoids collisions with real node names.
         let name = format!("{pool} {}", self.copy.tables().header.next.node);
         let registration = Registration { name: name.clone(), journal: JournalId(0), facts };
@@ -91,13 +147,11 @@ impl Simulation {
             // A `per_node` instance takes up capacity, but is no reason to have a node.
             for placement in &placements {
                 let run = self.copy.step_of(placement.task).map(|step| self.copy.step(step).run);
-                if run.is_some_and(|run| self.copy.pinned_node(run).is_some()) {
-                    self.placed_per_node += 1;
-                } else {
-                    self.placed += 1;
-                    self.needed.insert(placement.node);
+                if run.is_none_or(|run| self.copy.pinned_node(run).is_none()) {
+                    *self.needed.entry(placement.node).or_default() += 1;
                 }
             }
+            self.placed += placements.len();
             let applied = simulate(&mut self.copy, Command::Place(placements), self.now);
             planner.observe(&self.copy, &applied.events);
         }
@@ -105,10 +159,22 @@ impl Simulation {
 }
 
 /// Returns the expected inventory of a pool's next instance, or `None` if the pool does not autoscale.
-pub(super) fn expected(pool: &Pool) -> Option<NodeFacts> {
-    pool.observed.clone().or_else(|| {
-        let mut facts = pool.expected_facts()?;
-        facts.attributes.insert(level::ATTRIBUTE.to_owned(), level::MAX_SUPPORTED.to_string());
-        Some(facts)
-    })
+pub(super) fn expected(pool: &Pool, now: Timestamp) -> Option<NodeFacts> {
+    let mut declared = pool.expected_facts()?;
+    let Some(mut facts) = pool.observed.clone() else {
+        declared.attributes.insert(level::ATTRIBUTE.to_owned(), level::MAX_SUPPORTED.to_string());
+        return Some(declared);
+    };
+    if let Some((PoolFailureCause::Missing(_), _)) = pool.backoff(now) {
+        return Some(facts);
+    }
+
+    // The latest instance may have been an exception, so the shape gets another try.
+    facts.attributes.extend(declared.attributes);
+    facts.executors.extend(declared.executors);
+    for (resource, amount) in declared.capacity {
+        let expected = facts.capacity.entry(resource).or_default();
+        *expected = amount.max(*expected);
+    }
+    Some(facts)
 }

@@ -208,6 +208,7 @@ fn idle_instance_is_released_and_counts_until_terminated() {
     pool.respond(Remove, ProviderResponse::Off);
     assert_eq!(pool.after(Millis(1)), [Off, Requested]);
     assert!(pool.cluster.state.tables().nodes().is_empty());
+    assert_eq!(pool.cluster.state.node_name(node), pool.first());
 }
 
 #[test]
@@ -356,4 +357,116 @@ fn crashing_instance_holds_its_node_unless_it_is_per_node() {
         pool.cluster.end(attempt, EndReason::FailedExit(1));
         assert_eq!((pool.after(COOL_DOWN), pool.after(COOL_DOWN)), (vec![expected], vec![expected]));
     }
+}
+
+impl TestPool {
+    fn add_pool(&mut self, name: &str, cores: u64, gpus: u64) {
+        let Command::ApplyPool(mut spec) = apply_pool(name, 0, 9) else { unreachable!() };
+        let resources = &mut spec.scaling.as_mut().unwrap().shape.resources;
+        resources.insert("cpu".into(), cores * 1000);
+        resources.extend((gpus > 0).then(|| ("gpu".into(), gpus * 1000)));
+        self.cluster.execute(Command::ApplyPool(spec));
+    }
+
+    /// Advances time, scales until nothing changes, and returns the pool of each starting instance.
+    fn starting_after(&mut self, duration: Millis) -> Vec<String> {
+        self.after(duration);
+        self.after(Millis(0));
+        let instances = self.cluster.state.tables().instances().iter().map(|(_, instance)| instance);
+        instances
+            .filter(|instance| instance.state.is_pending())
+            .map(|instance| instance.pool.clone())
+            .collect()
+    }
+}
+
+#[test]
+fn grows_the_pools_that_waste_least() {
+    for (tasks, cores, gpus, expected) in [
+        (1, 1, 0, &["p"][..]),
+        (1, 5, 0, &["large"]),
+        (2, 3, 0, &["p", "p"]),
+        (5, 3, 0, &["large"]),
+        (1, 1, 1, &["gpu"]),
+    ] {
+        let mut pool = TestPool::new(0, 9);
+        pool.add_pool("gpu", 5, 8);
+        pool.add_pool("large", 16, 0);
+        let resources = [("cpu".into(), cores * 1000), ("gpu".into(), gpus * 1000)].into();
+        let task = TaskSpec { count: Count::Fixed(tasks), resources, ..test_task("work", &[]) };
+        pool.cluster.run(test_job("job", vec![task]));
+        assert_eq!(pool.starting_after(Millis(1)), expected);
+    }
+}
+
+#[test]
+fn a_gang_can_span_pools() {
+    let mut pool = TestPool::new(0, 1);
+    pool.cluster.execute(apply_pool("q", 0, 1));
+    let mut task = TaskSpec { count: Count::Fixed(8), ..test_task("work", &[]) };
+    task.placement.gang = true;
+    pool.cluster.run(test_job("job", vec![task]));
+    assert_eq!(pool.after(Millis(1)), [Requested; 2]);
+}
+
+#[test]
+fn demand_leaves_a_pool_whose_provider_fails() {
+    let mut pool = TestPool::new(0, 9);
+    pool.add_pool("q", 4, 0);
+    let run = pool.submit(1, 1);
+    assert_eq!(pool.starting_after(Millis(1)), ["p"]);
+    pool.respond(Add, ProviderResponse::Failed("sold out".into()));
+    assert_eq!(pool.starting_after(Millis(1)), ["p", "q"]);
+
+    let why = explain::explain_step(&pool.cluster.state, pool.cluster.step(run, 0)).unwrap();
+    assert!(why.advice[0].starts_with("fix pool `p`"), "{why:?}");
+    assert_eq!(why.advice[1], "wait for a new instance in pool `q`");
+}
+
+#[test]
+fn demand_moves_on_from_pools_whose_instances_never_join() {
+    let mut pool = TestPool::new(0, 9);
+    pool.add_pool("q", 4, 0);
+    pool.add_pool("r", 4, 0);
+    pool.submit(1, 1);
+    assert_eq!([(); 3].map(|()| pool.starting_after(START_TIMEOUT)), [["p"], ["q"], ["r"]]);
+}
+
+#[test]
+fn backoff_doubles_and_is_reported_until_the_pool_is_applied_again() {
+    let mut pool = TestPool::new(0, 9);
+    pool.submit(2, 4);
+    assert_eq!([(); 7].map(|()| pool.starting_after(START_TIMEOUT).len()), [2, 0, 2, 0, 0, 2, 0]);
+    assert!(pool.cluster.state.scale_up_error("p").unwrap().contains("did not register"));
+
+    // This is what `doctor` suggests.
+    pool.cluster.execute(apply_pool("p", 0, 9));
+    assert_eq!((pool.starting_after(Millis(1)).len(), pool.cluster.state.scale_up_error("p")), (2, None));
+}
+
+#[test]
+fn the_shape_is_tried_again_after_one_bad_instance() {
+    let mut pool = TestPool::new(0, 9);
+    pool.submit(1, 1);
+    pool.after(Millis(1));
+    let mut node = test_node(&pool.first());
+    node.facts.executors.clear();
+    pool.cluster.execute(Command::RegisterNode(node));
+    assert!(pool.starting_after(Millis(START_TIMEOUT.0 - 1)).is_empty());
+    assert_eq!(pool.starting_after(Millis(1)), ["p"]);
+}
+
+#[test]
+fn an_idle_instance_is_the_last_choice() {
+    let (mut pool, instance, _) = TestPool::with_instance();
+    let Command::ApplyPool(spec) = apply_pool("p", 0, 1) else { unreachable!() };
+    pool.cluster.execute(Command::ApplyPool(PoolSpec { packing: Packing::BinPack, ..spec }));
+    let mut permanent = test_node("permanent");
+    permanent.facts.capacity.insert("cpu".into(), 16_000);
+    pool.cluster.execute(Command::RegisterNode(permanent));
+    pool.submit(16, 1);
+
+    let state = &pool.cluster.state;
+    let placements = Planner::new(state).pass(state, 99);
+    assert_eq!(placements.iter().position(|placement| placement.node == instance), Some(16));
 }

@@ -12,7 +12,7 @@ use berth_types::id::{NodeHandle, NotificationHandle, ResourceHandle, TenantHand
 use berth_types::model::{
     InstanceState, NodeState, Notification, NotificationState, Packing, Pool, PoolSpec, TenantDay,
 };
-use berth_types::resources::{self, NamedResources};
+use berth_types::resources::NamedResources;
 
 use super::named_resources;
 use crate::api::jobs::list::jobs_of;
@@ -54,29 +54,10 @@ fn without_nodes(state: &State, name: &str) -> v1::PoolView {
         pending: state.count_instances(name, InstanceState::is_pending),
         up: state.count_instances(name, |state| state == InstanceState::Up),
         terminating: state.count_instances(name, |state| state == InstanceState::Terminating),
-        error: state.scale_up_error(name).map(str::to_owned),
-        missing: state.pool(name).map(missing_capabilities).unwrap_or_default(),
+        error: state.scale_up_error(name),
+        missing: state.pool(name).map(Pool::missing).unwrap_or_default(),
         ..v1::PoolView::default()
     }
-}
-
-/// Lists the resources, attributes and executors that a pool declares but its latest instance lacks.
-fn missing_capabilities(pool: &Pool) -> Vec<String> {
-    let (Some(declared), Some(observed)) = (pool.expected_facts(), &pool.observed) else { return Vec::new() };
-    let amounts = declared.capacity.iter().filter_map(|(name, amount)| {
-        let missing = amount.saturating_sub(observed.capacity.get(name).copied().unwrap_or(0));
-        (missing > 0).then(|| format!("{} {name}", resources::display(name, missing)))
-    });
-    let attributes =
-        declared.attributes.iter().filter(|(name, value)| observed.attributes.get(*name) != Some(value));
-    let executors = declared
-        .executors
-        .keys()
-        .filter(|kind| observed.executors.get(kind).is_none_or(|offer| !offer.ready));
-    amounts
-        .chain(attributes.map(|(name, value)| format!("the attribute {name}={value}")))
-        .chain(executors.map(|kind| format!("the executor {}", kind.as_str())))
-        .collect()
 }
 
 fn add(sums: &mut NamedResources, amounts: NamedResources) {

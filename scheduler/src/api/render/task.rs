@@ -146,9 +146,8 @@ fn first_attempt(state: &State, run: &Run, done: &DoneTask) -> v1::AttemptView {
     }
 }
 
-/// Returns a node's name, or an empty string if the node was removed.
 pub(super) fn node_name(state: &State, node: NodeHandle) -> String {
-    state.tables().nodes().get(node).map(|node| node.name.clone()).unwrap_or_default()
+    state.node_name(node).to_owned()
 }
 
 fn port(published: &PublishedPort) -> (String, u32) {

@@ -79,6 +79,7 @@ fn handle_timer(cx: &mut Change<'_>, timer: Timer) {
         Timer::ExpireDetails => runs::compact_expired_runs(cx),
         Timer::QueueTimeout(run) => runs::check_queue_timeout(cx, run),
         Timer::ControlTimeout(task) => runs::time_out_control_task(cx, task),
+        Timer::StopGang(step) => runs::stop_gang(cx, step),
         Timer::GangTimeout { step, .. } => runs::check_gang_timeout(cx, step, timer),
         Timer::ServiceStall { run, progress, checks } => services::check_stall(cx, run, progress, checks),
         Timer::Deadline(run) => notifications::on_deadline(cx, run),

@@ -3,7 +3,7 @@
 pub(super) mod commands;
 
 use berth_types::id::NodeHandle;
-use berth_types::model::{FileLocation, Instance, InstanceState, Node, Packing, Pool};
+use berth_types::model::{FileLocation, Instance, InstanceState, Node, Packing, Pool, PoolFailureCause};
 
 use super::tables;
 use crate::State;
@@ -42,9 +42,30 @@ impl State {
     }
 
     /// Returns the error that the pool's provider reported for an instance that has not come up yet, if any.
-    pub fn scale_up_error<'a>(&'a self, pool: &'a str) -> Option<&'a str> {
-        self.pool_instances(pool)
-            .find_map(|(_, instance)| instance.error.as_deref().filter(|_| instance.state.is_pending()))
+    pub fn provider_error<'a>(&'a self, pool: &'a str) -> Option<&'a str> {
+        let mut pending = self.pool_instances(pool).filter(|(_, instance)| instance.state.is_pending());
+        pending.find_map(|(_, instance)| instance.error.as_deref())
+    }
+
+    /// Explains why a pool delivers no nodes, if its provider is failing or its latest instance never registered.
+    pub fn scale_up_error(&self, pool: &str) -> Option<String> {
+        if let Some(error) = self.provider_error(pool) {
+            return Some(error.to_owned());
+        }
+        if self.pool(pool)?.failure.as_ref()?.cause != PoolFailureCause::NoNode {
+            return None;
+        }
+
+        let instances = self.pool_instances(pool).map(|(_, instance)| instance);
+        let failed =
+            instances.filter(|instance| instance.registered.is_none() && !instance.state.is_pending());
+        let error =
+            failed.max_by_key(|instance| instance.requested).and_then(|instance| instance.error.as_deref());
+        Some(
+            error
+                .unwrap_or("a new instance did not register in time; its join token may have expired")
+                .to_owned(),
+        )
     }
 
     /// Returns true if the node has the only copy of a volume or of an active run's files.

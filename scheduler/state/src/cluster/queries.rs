@@ -25,6 +25,12 @@ impl Index {
 }
 
 impl State {
+    /// Returns the name of a node that may have been deleted.
+    pub fn node_name(&self, handle: NodeHandle) -> &str {
+        let current = self.tables.nodes().get(handle).map(|node| &node.name);
+        current.or_else(|| self.tables.past_node_names().get(&handle)).map_or("(removed)", String::as_str)
+    }
+
     /// Returns the tenant with this handle.
     ///
     /// # Panics

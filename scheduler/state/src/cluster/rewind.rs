@@ -21,7 +21,13 @@ pub(crate) fn rewind_cluster(cx: &mut Change<'_>, shift: Shift) {
             drain.deadline = drain.deadline.map(|due| shift.deadline(due));
         }
     });
-    tables::pools::rewrite(cx.state, |pool| shift.move_event(&mut pool.applied));
+    tables::recent_usage::rewrite(cx.state, |usage| shift.move_event(&mut usage.updated));
+    tables::pools::rewrite(cx.state, |pool| {
+        shift.move_event(&mut pool.applied);
+        if let Some(failure) = &mut pool.failure {
+            shift.move_event(&mut failure.at);
+        }
+    });
     tables::instances::rewrite(cx.state, |instance| {
         shift.move_event(&mut instance.since);
         shift.move_event(&mut instance.requested);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use berth_types::blob::{BlobKey, Digest};
 use berth_types::id::{JournalId, NodeHandle, ResourceHandle, TenantHandle, TokenHash};
 use berth_types::model::{
-    AuditRecord, BlobHolder, BlobRecord, Instance, Node, NodeIdentity, NodeState, Pool, RemovedNode, Secret,
-    Tenant, Token,
+    AuditRecord, BlobHolder, BlobRecord, Instance, Node, NodeIdentity, NodeState, Pool, RecentUsage,
+    RemovedNode, Secret, Tenant, Token,
 };
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
@@ -27,6 +27,7 @@ tables! {
         index pub(crate) tenant_names: OrdMap<String, TenantHandle> =
             |&handle, tenant| Some((tenant.name.clone(), handle));
     },
+    23: recent_usage: ColdTable<TenantHandle, RecentUsage>,
     /// The nodes. Wrapped in `Arc` because node records are large and every agent report modifies one.
     14: nodes: HotTable<NodeHandle, Arc<Node>> {
         /// Nodes by name, excluding those whose name was taken over by another host.
@@ -40,6 +41,8 @@ tables! {
             |&handle, node| node.disconnected_since().map(|_| handle);
         charge node_bytes = |_, node| Some(node.facts.memory());
     },
+    /// The names of deleted nodes, to which finished attempts still refer.
+    24: past_node_names: ColdTable<NodeHandle, String>,
     /// Deny list of agents that an operator has removed, by journal ID.
     18: removed: ColdTable<JournalId, RemovedNode>,
     170: blobs: ColdTable<BlobKey, BlobRecord> {

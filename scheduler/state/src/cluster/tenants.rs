@@ -113,6 +113,7 @@ pub(crate) fn delete_tenant(cx: &mut Change<'_>, name: String) -> Result<Reply, 
     }
     checks::owns_nothing(cx.state, handle)?;
     release_guarantee(cx, handle);
+    tables::recent_usage::remove(cx.state, &handle);
     tables::tenants::insert(cx.state, handle, Tenant { deleted: true, ..Tenant::new(name) });
     cx.state.index.rebuild_quotas(&cx.state.tables);
     cx.emit(StateEvent::TenantApplied(handle));

@@ -71,6 +71,11 @@ fn step_counters_match_tasks(state: &State) -> Check {
         )?;
         let [blocked, ready, live, backoff, succeeded, skipped, failed] =
             counts.get(&handle).copied().unwrap_or_default();
+        ensure(
+            "a gang restarts once its tasks are ready",
+            !step.restarting || step.live + step.backoff > 0,
+            || format!("{handle:?} {step:?}"),
+        )?;
         let done = compacted_tasks(state, step);
         let succeeded = succeeded + done;
         let unopened = step.size - step.opened;

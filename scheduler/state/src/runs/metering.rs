@@ -6,18 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeBounds};
 
-use berth_types::id::{StepHandle, TenantHandle};
-use berth_types::model::{TenantDay, USAGE_RETENTION_DAYS};
+use berth_types::id::TenantHandle;
+use berth_types::model::{Attempt, TenantDay, USAGE_RETENTION_DAYS};
 use berth_types::time::Timestamp;
 
-use super::index::QueueKey;
 use super::tables;
-use crate::store::Balance;
+use crate::store::{Balance, Party};
 use crate::{State, cluster};
 
 const DAY_S: u64 = 86_400;
-/// Number of steps at the head of a tenant's queue that are checked to decide whether its guarantee is unmet.
-const STEPS_EXAMINED: usize = 8;
+/// The number of waiting tenants that are examined when an attempt ends.
+const RIVALS_EXAMINED: usize = 16;
 
 /// Returns each tenant's total usage for the last `days` days, including today, and the start of that period.
 pub fn sums(state: &State, days: u64, now: Timestamp) -> (BTreeMap<TenantHandle, TenantDay>, Timestamp) {
@@ -70,6 +69,38 @@ pub(crate) fn delete_days(state: &mut State, range: impl RangeBounds<(u64, Tenan
     }
 }
 
+/// Adds an attempt that ends now to its tenant's recent usage, if another tenant is waiting that could use its node.
+pub(super) fn count_contended_usage(state: &mut State, attempt: &Attempt, tenant: TenantHandle) {
+    let quotas = &state.index.quotas;
+    let node = state.node(attempt.node);
+    let could_run = |rival| {
+        state.may_run_on(rival, node)
+            && state.queue_head(rival).any(|step| {
+                let class = state.class(state.step_class(step));
+                class.unmet_by(node).is_none() && class.resources.fits_into(&node.capacity)
+            })
+    };
+
+    // A subtree is charged only for keeping a tenant outside it waiting.
+    let mut parties: Vec<Party> = Vec::new();
+    let later = state.waiting_tenants(TenantHandle(tenant.0 + 1));
+    let earlier = state.waiting_tenants(TenantHandle(0)).take_while(|rival| *rival < tenant);
+    for rival in later.chain(earlier).take(RIVALS_EXAMINED) {
+        if quotas.side(tenant, rival).count() > parties.len() && could_run(rival) {
+            parties = quotas.side(tenant, rival).collect();
+        }
+        if parties.last() == Some(&Party::Tree(quotas.top(tenant))) {
+            break;
+        }
+    }
+
+    let duration = state.time().since(attempt.placed);
+    for party in parties {
+        let used = state.class(attempt.class).resources.clone();
+        cluster::add_recent_usage(state, party, &used, duration);
+    }
+}
+
 pub(super) fn count_preemption(state: &mut State, victim: TenantHandle) {
     let today = day_of(state.time());
     let quotas = state.index.quotas.clone();
@@ -118,14 +149,10 @@ fn count(record: &mut TenantDay, balance: &Balance, is_owed: bool, seconds: &Ran
 /// within their guarantee.
 fn owed(state: &State) -> BTreeSet<TenantHandle> {
     let quotas = &state.index.quotas;
-    let first_from = |tenant| {
-        let first = QueueKey { tenant: TenantHandle(tenant), rank: 0, step: StepHandle(0) };
-        state.index.queue().range(first..).next().map(|key| key.tenant)
-    };
-    let waiting = std::iter::successors(first_from(0), |tenant| first_from(tenant.0 + 1));
+    let waiting = state.waiting_tenants(TenantHandle(0));
     let mut owed = BTreeSet::new();
     for tenant in waiting.filter(|tenant| quotas.is_guaranteed(*tenant)) {
-        for step in state.queue_of(tenant).take(STEPS_EXAMINED).map(|key| state.step(key.step)) {
+        for step in state.queue_head(tenant) {
             let requested = state.request_of(step).times(state.placed_together(step));
             owed.extend(
                 quotas

@@ -9,6 +9,8 @@ use super::index::QueueKey;
 use crate::State;
 use crate::store::QuotaTree;
 
+const HEAD_STEPS: usize = 8;
+
 impl State {
     pub fn tenant_of_step(&self, step: &Step) -> TenantHandle {
         self.job(self.run(step.run).job).tenant
@@ -35,13 +37,27 @@ impl State {
 
     /// Returns how many of a step's tasks must be placed at once: all ready tasks for a gang, otherwise one.
     pub fn placed_together(&self, step: &Step) -> u32 {
-        if self.task_spec(step).placement.gang.is_some() { step.ready() } else { 1 }
+        if self.task_spec(step).placement.gang { step.ready() } else { 1 }
     }
 
     /// Returns a tenant's queued steps in placement order.
     pub fn queue_of(&self, tenant: TenantHandle) -> impl Iterator<Item = &QueueKey> {
         let first = QueueKey { tenant, rank: 0, step: StepHandle(0) };
         self.index.queue().range(first..).take_while(move |key| key.tenant == tenant)
+    }
+
+    /// Returns the steps at the head of a tenant's queue, which stand for what the tenant is waiting for.
+    pub fn queue_head(&self, tenant: TenantHandle) -> impl Iterator<Item = &Step> {
+        self.queue_of(tenant).take(HEAD_STEPS).map(|key| self.step(key.step))
+    }
+
+    /// Returns the tenants with queued steps in handle order, beginning at `from`.
+    pub fn waiting_tenants(&self, from: TenantHandle) -> impl Iterator<Item = TenantHandle> {
+        let first_from = |tenant| {
+            let first = QueueKey { tenant, rank: 0, step: StepHandle(0) };
+            self.index.queue().get_next(&first).map(|key| key.tenant)
+        };
+        std::iter::successors(first_from(from), move |tenant| first_from(TenantHandle(tenant.0 + 1)))
     }
 
     /// Returns a step's position in the queue, or `None` if it is not queued.

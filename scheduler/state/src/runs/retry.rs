@@ -39,7 +39,7 @@ use super::run::timeout::is_timed_out;
 use super::run::{check_run_capacity, spend_on_steps};
 use super::specs::{release_spec, retain_spec};
 use super::tables;
-use super::task::placement::arm_gang_timeout;
+use super::task::gang::arm_gang_timeout;
 use crate::hooks;
 use crate::store::Change;
 

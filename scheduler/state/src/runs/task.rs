@@ -3,6 +3,7 @@
 
 pub(super) mod eviction;
 mod failure;
+pub(super) mod gang;
 pub(super) mod placement;
 pub(super) mod report;
 
@@ -29,8 +30,8 @@ use super::index::tenant_of;
 use super::run::step::task_ended;
 use super::run::stop::stop_reason;
 use super::semaphores::commands::offer_permits_later;
-use super::tables;
 use super::volumes::{drop_unused_volumes, use_volumes};
+use super::{metering, tables};
 use crate::store::{Change, SharedResource};
 use crate::{cluster, hooks, store};
 
@@ -123,6 +124,8 @@ fn recount(cx: &mut Change<'_>, step: StepHandle, before: &TaskState, next: &Tas
             step.times = StepTimes::ready_at(cx.now);
         }
     });
+    gang::finish_restart(cx, step);
+
     // The queue entry changes only when the step gains its first placeable task or loses its last one.
     if was_placeable != (cx.state.placeable(cx.state.step(step)) > 0) {
         cx.state.index.requeue(&cx.state.tables, step);
@@ -196,11 +199,16 @@ pub(crate) fn may_stop(cx: &Change<'_>, attempt: AttemptHandle) -> bool {
 
 /// Marks an attempt as stopping, which instructs its node to stop it.
 pub(crate) fn stop_attempt(cx: &mut Change<'_>, handle: AttemptHandle, reason: EndReason) {
+    let runs_again = reason == EndReason::Preempted;
     let node = tables::attempts::update(cx.state, handle, |attempt| {
         attempt.state.transition_to(AttemptState::Stopping(reason));
         attempt.node
     });
     cx.emit(StateEvent::AttemptStopping { attempt: handle, node });
+
+    if runs_again {
+        gang::restart_gang(cx, cx.state.task(cx.state.attempt(handle).task).step);
+    }
 }
 
 /// Records that an attempt's process has started.
@@ -242,6 +250,9 @@ pub(super) fn attempt_ended(cx: &mut Change<'_>, handle: AttemptHandle, result: 
     {
         next = TaskState::Backoff { until };
     }
+    if !matches!(next, TaskState::Ended(_)) {
+        gang::restart_gang(cx, cx.state.task(task).step);
+    }
     set_task_state(cx, task, next);
 }
 
@@ -273,6 +284,7 @@ fn close_attempt(
     let reason = effective_reason(cx, &attempt, result);
     let tenant = tenant_of(&cx.state.tables, attempt.task);
     cx.state.index.release(&cx.state.tables, handle, &attempt, tenant);
+    metering::count_contended_usage(cx.state, &attempt, tenant);
     let released = cx.state.task_spec(cx.state.step_of_attempt(handle)).placement.semaphores.clone();
     offer_permits_later(cx, tenant, released.into_keys());
     let ended = AttemptState::Ended { reason: reason.clone(), at };
@@ -380,8 +392,13 @@ fn requeue_uncounted(cx: &mut Change<'_>, handle: TaskHandle) -> TaskState {
 pub(super) fn apply_retry_policy(cx: &mut Change<'_>, handle: TaskHandle, reason: EndReason) -> TaskState {
     tables::tasks::update(cx.state, handle, Task::reset_uncounted_failures);
     let task = cx.state.task(handle);
-    let counted = task.attempts - task.uncounted;
-    let spec = cx.state.task_spec(cx.state.step(task.step));
+    let step = cx.state.step(task.step);
+    let spec = cx.state.task_spec(step);
+    let counted = if spec.placement.gang {
+        gang::count_failures(cx.state, step)
+    } else {
+        task.attempts - task.uncounted
+    };
     if let Some(service) = &spec.service {
         return hooks::apply_restart_policy(cx, handle, service.restart, reason);
     }

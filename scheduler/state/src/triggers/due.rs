@@ -138,9 +138,10 @@ fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
         | Timer::QueueTimeout(run)
         | Timer::ServiceStall { run, .. }
         | Timer::Deadline(run) => state.owner_of_run(run),
-        Timer::RetryStep(step) | Timer::GangTimeout { step, .. } | Timer::CompactArray { step, .. } => {
-            owner_of_step(step)
-        }
+        Timer::RetryStep(step)
+        | Timer::StopGang(step)
+        | Timer::GangTimeout { step, .. }
+        | Timer::CompactArray { step, .. } => owner_of_step(step),
         Timer::Retry(task) | Timer::ControlTimeout(task) => owner_of_step(tables.tasks().get(task)?.step),
         Timer::Health(attempt) => {
             owner_of_step(tables.tasks().get(tables.attempts().get(attempt)?.task)?.step)

@@ -4,7 +4,9 @@ use berth_types::command::reply::Rejection;
 use berth_types::command::{Command, ProviderCall, ProviderResponse, Scale};
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::InstanceState::{Off, Requested, Starting, Terminating, Up};
-use berth_types::model::{Instance, NodeFacts, Packing, Pool, PoolSpec, Scaling, Shape};
+use berth_types::model::{
+    Instance, NodeFacts, Packing, Pool, PoolFailure, PoolFailureCause, PoolSpec, Scaling, Shape,
+};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::Hashes;
@@ -26,7 +28,16 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let spec = PoolSpec { name: "p".into(), packing: Packing::Spread, scaling: Some(scaling) };
     hashes.add(
         "pool",
-        &Pool { spec: spec.clone(), applied: Timestamp(1), observed: Some(NodeFacts::default()) },
+        &Pool {
+            spec: spec.clone(),
+            applied: Timestamp(1),
+            observed: Some(NodeFacts::default()),
+            failure: Some(PoolFailure {
+                cause: PoolFailureCause::Missing(vec!["a".into()]),
+                at: Timestamp(2),
+                repeats: 3,
+            }),
+        },
     );
     hashes.add("apply-pool", &Command::ApplyPool(PoolSpec { packing: Packing::BinPack, ..spec }));
     hashes.add("delete-pool", &Command::DeletePool { pool: "p".into() });

@@ -366,6 +366,7 @@ fn a_summary() -> RunSummary {
 fn a_step() -> Step {
     Step {
         was_ready: false,
+        restarting: false,
         released: false,
         run: RunHandle(1),
         position: 2,

@@ -4,7 +4,7 @@ use berth_types::command::{Command, Reserve, TenantInTree};
 use berth_types::id::{AttemptHandle, NodeHandle, ResourceHandle, RunId, StepHandle, TenantHandle};
 use berth_types::job_spec::{PlacementOptions, Spread};
 use berth_types::model::{
-    PostponedWork, Preemption, PreemptionCause, Reservation, ReservationKind, Tenant, TenantDay,
+    PostponedWork, Preemption, PreemptionCause, RecentUsage, Reservation, ReservationKind, Tenant, TenantDay,
     TenantPolicy, Timer,
 };
 use berth_types::time::{Millis, Timestamp};
@@ -65,7 +65,22 @@ pub(crate) fn add(hashes: &mut Hashes) {
         },
     );
     let spread = Some(Spread { over: "dc".into(), shares: [("a".into(), 2)].into() });
-    hashes.add("placing", &PlacementOptions { gang: Some(Millis(1)), spread, ..PlacementOptions::default() });
+    hashes.add(
+        "placing",
+        &PlacementOptions {
+            gang: true,
+            gang_timeout: Some(Millis(1)),
+            spread,
+            ..PlacementOptions::default()
+        },
+    );
+    hashes.add("timer stop gang", &Timer::StopGang(StepHandle(1)));
+    let recent = RecentUsage {
+        updated: Timestamp(1),
+        own: [(ResourceHandle(2), 3)].into(),
+        tree: [(ResourceHandle(4), 5)].into(),
+    };
+    hashes.add("recent usage", &recent);
     hashes.add("timer gang", &Timer::GangTimeout { step: StepHandle(1), attempts: 2, retried: 3 });
     hashes.add("timer postponed", &Timer::Postponed(PostponedWork::Batch(1)));
 }

@@ -74,6 +74,11 @@ pub(crate) fn job(random: &mut Random, tenant: &str, name: &str) -> Arc<JobSpec>
                 task.runtime.timeout = Some(Millis(random.between(500, 4_000)));
             }
             3..=4 => task.placement.semaphores = [(SEMAPHORES[0].to_owned(), 1)].into(),
+            6..=12 if matches!(task.count, Count::Fixed(_)) && !task.flow.is_per_item() => {
+                // A gang must fit within the lowest limit that its tenant can get.
+                task.placement.gang = true;
+                task.resources.insert(CPU.to_owned(), 250);
+            }
             _ => {}
         }
     }

@@ -129,7 +129,7 @@ fn node_field(task: &TaskSpec) -> Option<&'static str> {
         ("files", !task.files.is_empty()),
         ("distinct", task.one_per_node),
         ("spread", task.placement.spread.is_some()),
-        ("gang", task.placement.gang.is_some()),
+        ("gang", task.placement.gang),
         ("semaphores", !task.placement.semaphores.is_empty()),
         ("security", !task.security.is_default()),
     ];

@@ -45,7 +45,7 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         !(*fail_fast && never_fails),
         "has no effect with `allow_failure: true`; remove one of the two",
     )?;
-    let splits_gang = task.flow.is_per_item() && task.placement.gang.is_some();
+    let splits_gang = task.flow.is_per_item() && task.placement.gang;
     ensure(
         "gang",
         !splits_gang,

@@ -65,7 +65,7 @@ fn check_process(task: &TaskSpec, service: &ServiceTask) -> Checked {
         ("skip_exit_codes", !task.flow.skip_exit_codes.is_empty()),
         ("setup", task.flow.setup),
         ("is_postcondition", task.flow.is_postcondition),
-        ("gang", task.placement.gang.is_some()),
+        ("gang", task.placement.gang),
         ("max_parallel", task.placement.max_parallel.is_some()),
         ("semaphores", !task.placement.semaphores.is_empty()),
     ];

@@ -273,15 +273,16 @@ fn check_files(files: &[TaskFile]) -> Checked {
 }
 
 fn check_placement(
-    PlacementOptions { gang, spread, max_parallel, semaphores }: &PlacementOptions,
+    PlacementOptions { gang, gang_timeout, spread, max_parallel, semaphores }: &PlacementOptions,
     count: &Count,
 ) -> Checked {
     check_permits(semaphores)?;
-    duration("gang_timeout", *gang, limits::TIMEOUT)?;
-    let fits_gang = gang.is_none() || count.fixed_size().is_none_or(|size| size <= u64::from(GANG_MAX));
+    duration("gang_timeout", *gang_timeout, limits::TIMEOUT)?;
+    ensure("gang_timeout", *gang || gang_timeout.is_none(), "it applies only to a gang")?;
+    let fits_gang = !gang || count.fixed_size().is_none_or(|size| size <= u64::from(GANG_MAX));
     ensure("gang", fits_gang, format_args!("a gang can have at most {GANG_MAX} tasks"))?;
     in_range("max_parallel", *max_parallel, limits::ARRAY_SIZE)?;
-    let misuse = || PlacementOptions::max_parallel_error(*count != Count::Single, gang.is_some());
+    let misuse = || PlacementOptions::max_parallel_error(*count != Count::Single, *gang);
     no_error("max_parallel", max_parallel.and_then(|_| misuse()))?;
     let Some(Spread { over, shares }) = spread else { return Ok(()) };
     ensure("spread.over", Spread::attribute(over).is_some(), "invalid attribute name")?;

@@ -49,7 +49,8 @@ fn suggests_guarantee_only_for_borrowed_resources() {
 #[test]
 fn oversized_gang_needs_more_nodes() {
     let mut gang = TaskSpec { count: Count::Fixed(5), ..task(1, 1) };
-    gang.placement.gang = Some(Millis::from_secs(60));
+    gang.placement.gang = true;
+    gang.placement.gang_timeout = Some(Millis::from_secs(60));
     for used in [3, 4] {
         let cluster = cluster(TenantPolicy::default(), TenantPolicy::default(), task(used, 1));
         let misfits = unschedulable_tasks(&cluster.state, &test_job("gang", vec![gang.clone()]));

@@ -57,6 +57,11 @@ impl FreeCapacity {
         nodes.iter().take(COMPARED_MAX).min_by_key(|node| Reverse(self.free(*node)))
     }
 
+    /// Returns the nodes with a positive amount.
+    pub(super) fn with_any(&self) -> &NodeSet {
+        self.above(0)
+    }
+
     fn above(&self, band: usize) -> &NodeSet {
         self.above.get(band).unwrap_or(&NO_NODES)
     }

@@ -25,10 +25,14 @@ pub(in crate::placement) struct Hosts {
     /// The total capacity of the connected nodes.
     total: Resources,
     free_capacity: BTreeMap<ResourceHandle, FreeCapacity>,
+    /// The capacity that would be free if the nodes were empty.
+    when_empty: BTreeMap<ResourceHandle, FreeCapacity>,
     /// The nodes that accept new tasks.
     schedulable: NodeSet,
     /// The nodes in pools with the `spread` strategy.
     spreading: NodeSet,
+    /// The autoscaled instances that run nothing but `per_node` services, and could therefore be released.
+    idle_instances: NodeSet,
     /// The nodes on which some tenant is over its disk quota.
     over_disk_quota: BTreeSet<Slot>,
     /// The nodes that are bound to some tenants.
@@ -41,6 +45,8 @@ pub(in crate::placement) struct Hosts {
     unfit_classes: BTreeSet<ClassHandle>,
     /// For each attribute, the nodes grouped by value.
     by_value: BTreeMap<String, Arc<Vec<(String, NodeSet)>>>,
+    /// A cache of what each tenant uses on a node.
+    usage_by_tenant: BTreeMap<Slot, BTreeMap<TenantHandle, Resources>>,
     /// Nodes to refresh before the next pass.
     dirty: BTreeSet<NodeHandle>,
     cpu: Option<ResourceHandle>,
@@ -111,6 +117,11 @@ impl Hosts {
         if node.map(version) != self.records[slot].as_ref().map(version) {
             self.replace(state, slot, node);
         }
+        self.usage_by_tenant.remove(&slot);
+        let is_idle_instance = node.is_some_and(|node| state.tables().instances().get(&node.name).is_some())
+            && state.index().attempts_on(handle).all(|attempt| state.is_per_node(attempt));
+        self.idle_instances.set(slot, is_idle_instance);
+
         let used = state.index().used_on(handle);
         for (resource, capacity_index) in &mut self.free_capacity {
             let capacity = node.map_or(0, |node| node.capacity.get(*resource));
@@ -132,6 +143,10 @@ impl Hosts {
             self.total.add(&node.capacity);
             for (resource, _) in node.capacity.iter() {
                 self.free_capacity.entry(resource).or_default();
+                self.when_empty.entry(resource).or_default();
+            }
+            for (resource, capacity_index) in &mut self.when_empty {
+                capacity_index.set(slot, node.capacity.get(*resource).into());
             }
             self.spreading.set(slot, state.packing_of(node) == Packing::Spread);
             self.over_disk_quota.extend((!node.facts.over_disk_quota.is_empty()).then_some(slot));
@@ -170,6 +185,25 @@ impl Hosts {
         total
     }
 
+    pub(in crate::placement) fn schedulable(&self) -> &NodeSet {
+        &self.schedulable
+    }
+
+    pub(in crate::placement) fn usage_by_tenant(
+        &mut self,
+        state: &State,
+        node: Slot,
+    ) -> &BTreeMap<TenantHandle, Resources> {
+        self.usage_by_tenant.entry(node).or_insert_with(|| {
+            let mut usage: BTreeMap<TenantHandle, Resources> = BTreeMap::new();
+            for attempt in state.index().attempts_on(self.handles[node]) {
+                let step = state.step_of_attempt(attempt);
+                usage.entry(state.tenant_of_step(step)).or_default().add(state.request_of(step));
+            }
+            usage
+        })
+    }
+
     pub(in crate::placement) fn is_schedulable(&self, node: Slot) -> bool {
         self.schedulable.contains(node)
     }
@@ -183,7 +217,12 @@ impl Hosts {
     }
 
     /// Retains the nodes whose binding admits a tenant.
-    pub(super) fn retain_admitting(&mut self, nodes: &mut NodeSet, state: &State, tenant: TenantHandle) {
+    pub(in crate::placement) fn retain_admitting(
+        &mut self,
+        nodes: &mut NodeSet,
+        state: &State,
+        tenant: TenantHandle,
+    ) {
         if !self.tenant_bound.is_empty() {
             let path = state.tenant_path(tenant).map(str::to_owned).collect();
             nodes.intersect(self.with_requirement(Requirement::Admits(path)));
@@ -219,12 +258,18 @@ impl Hosts {
         nodes
     }
 
-    /// Returns the nodes that are eligible for a class, ignoring free capacity.
-    pub(super) fn for_class(&mut self, state: &State, handle: ClassHandle) -> NodeSet {
+    /// Returns the nodes that are eligible for a class and large enough for it, ignoring free capacity.
+    pub(in crate::placement) fn for_class(&mut self, state: &State, handle: ClassHandle) -> NodeSet {
         if let Some(nodes) = self.for_class.get(&handle) {
             return nodes.clone();
         }
-        let nodes = self.meeting_class(state, handle, self.schedulable.clone());
+        let mut nodes = self.meeting_class(state, handle, self.schedulable.clone());
+        for (resource, amount) in state.class(handle).resources.iter() {
+            self.when_empty
+                .get(&resource)
+                .unwrap_or(&FreeCapacity::default())
+                .retain_fitting(&mut nodes, amount);
+        }
         self.for_class.insert(handle, nodes.clone());
         nodes
     }
@@ -274,6 +319,7 @@ impl Hosts {
 
     /// Allocates resources on a node until the next refresh. The node may become overcommitted.
     pub(in crate::placement) fn allocate(&mut self, node: Slot, amounts: &Resources) {
+        self.idle_instances.set(node, false);
         self.add(node, amounts, -1);
     }
 
@@ -317,11 +363,22 @@ impl Hosts {
         self.unfit_classes.extend(nodes.is_empty().then_some(class));
     }
 
-    /// Picks the fullest of the given nodes, all of which must have room for the request. Resources other
-    /// than CPU and memory, such as GPUs, are compared first, so that nodes that have them stay free for
-    /// tasks that need them. If all candidates are in `spread` pools, picks the one with the most free CPU.
+    /// Removes the idle instances unless nothing else remains, so that their pools can shrink.
+    pub(super) fn avoid_idle_instances(&self, nodes: &mut NodeSet) {
+        nodes.avoid(&self.idle_instances);
+    }
+
+    /// Picks the fullest of the given nodes, all of which must have room for the request. Nodes with devices
+    /// that it does not need, such as GPUs, are the last choice, and devices are compared before CPU and
+    /// memory. If all candidates are in `spread` pools, picks the one with the most free CPU.
     pub(in crate::placement) fn best(&self, mut nodes: NodeSet, request: &Resources) -> Option<Slot> {
         let standard = [self.cpu, self.memory];
+        for (resource, capacity_index) in &self.when_empty {
+            if !standard.contains(&Some(*resource)) && request.get(*resource) == 0 {
+                nodes.avoid(capacity_index.with_any());
+            }
+        }
+
         let devices = self.free_capacity.iter().filter(|(resource, _)| !standard.contains(&Some(**resource)));
         let mut standard_indexes =
             standard.iter().filter_map(|resource| self.free_capacity.get_key_value(resource.as_ref()?));

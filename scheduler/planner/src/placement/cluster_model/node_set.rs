@@ -30,20 +30,32 @@ impl NodeSet {
         self.is_subset(&NO_NODES)
     }
 
-    pub(super) fn is_subset(&self, other: &NodeSet) -> bool {
+    pub(in crate::placement) fn is_subset(&self, other: &NodeSet) -> bool {
         covers(&other.0, &self.0)
     }
 
     /// Retains the nodes that are also in `other`.
-    pub(super) fn intersect(&mut self, other: &NodeSet) {
+    pub(in crate::placement) fn intersect(&mut self, other: &NodeSet) {
         self.0.truncate(other.0.len());
         self.0.iter_mut().zip(&other.0).for_each(|(word, other)| *word &= other);
         self.trim();
     }
 
+    pub(in crate::placement) fn add(&mut self, other: &NodeSet) {
+        self.0.resize(self.0.len().max(other.0.len()), 0);
+        self.0.iter_mut().zip(&other.0).for_each(|(word, other)| *word |= other);
+    }
+
     pub(in crate::placement) fn remove(&mut self, other: &NodeSet) {
         self.0.iter_mut().zip(&other.0).for_each(|(word, other)| *word &= !other);
         self.trim();
+    }
+
+    /// Removes the nodes in `other`, unless that would leave none.
+    pub(super) fn avoid(&mut self, other: &NodeSet) {
+        if self.intersects(other) && !self.is_subset(other) {
+            self.remove(other);
+        }
     }
 
     /// Retains the nodes in `certain`, and those in `possible` that satisfy the predicate `passes`. `certain`
@@ -78,7 +90,7 @@ impl NodeSet {
         words.filter(|(_, word)| *word != 0).flat_map(|(at, word)| bits(word).map(move |bit| at * 64 + bit))
     }
 
-    pub(super) fn intersects(&self, other: &NodeSet) -> bool {
+    pub(in crate::placement) fn intersects(&self, other: &NodeSet) -> bool {
         self.0.iter().zip(&other.0).any(|(word, other)| word & other != 0)
     }
 

@@ -52,7 +52,7 @@ impl<'a> VictimSearch<'a> {
     }
 
     pub(super) fn is_exhausted(&self) -> bool {
-        self.work >= WORK_MAX || self.victims.len() >= TRANSITIONS_MAX
+        self.work >= WORK_MAX || self.stopped.len() >= TRANSITIONS_MAX
     }
 
     pub(super) fn is_half_used(&self) -> bool {
@@ -63,10 +63,14 @@ impl<'a> VictimSearch<'a> {
     /// may have freed enough capacity for an earlier task too.
     pub(in crate::placement) fn finish(mut self, model: &mut ClusterModel<'a>) -> BTreeSet<AttemptHandle> {
         for victim in std::mem::take(&mut self.victims).iter().rev() {
-            let Occupant { tenant, request, node, class, .. } = victim.occupant;
-            let fits =
-                request.iter().all(|(resource, amount)| model.hosts.free(node, resource) >= amount.into());
-            if fits && model.quota(tenant).excess(model.state.class(class).claim(), 1).is_none() {
+            let Occupant { tenant, request, class, attempts, .. } = victim.occupant;
+            let mut needed: BTreeMap<Slot, Resources> = BTreeMap::new();
+            for node in victim.occupant.members(model).into_iter().filter_map(|(_, node)| node) {
+                needed.entry(node).or_default().add(request);
+            }
+
+            let fits = needed.iter().all(|(node, amounts)| model.hosts.fits(*node, amounts));
+            if fits && model.quota(tenant).excess(model.state.class(class).claim(), attempts).is_none() {
                 self.restore(model, victim);
             }
         }
@@ -111,7 +115,7 @@ impl<'a> VictimSearch<'a> {
         Some(victims.iter().map(|victim| (victim.occupant.attempt.0, victim.decision.cause)).collect())
     }
 
-    /// Assigns one task to the node that requires the fewest preemptions.
+    /// Assigns one task to the node whose victims cost least.
     fn assign(
         &mut self,
         model: &mut ClusterModel<'a>,
@@ -135,15 +139,11 @@ impl<'a> VictimSearch<'a> {
                 break;
             }
             match self.try_node(model, pending, node) {
-                Some(found) => {
-                    let services = found.iter().filter(|victim| victim.is_service).count();
-                    let cost = (services, found.iter().any(|victim| victim.is_slow), found.len());
-                    candidates.push((cost, found, node));
-                }
+                Some(found) => candidates.push((found, node)),
                 None => self.infeasible.entry(pending.handle).or_default().set(node, true),
             }
         }
-        let (_, found, node) = candidates.into_iter().min()?;
+        let (found, node) = cheapest(candidates)?;
         found.iter().for_each(|victim| self.stop(model, victim));
         victims.extend(found);
         model.assign(pending, node);
@@ -157,9 +157,6 @@ impl<'a> VictimSearch<'a> {
         pending: &PendingStep<'a>,
         node: Slot,
     ) -> Option<Vec<Victim<'a>>> {
-        if !model.is_large_enough(pending, node) {
-            return None;
-        }
         model.hosts.allocate(node, pending.request);
         let contested = overcommitted_on(model, pending, node);
         let mut victims = Vec::new();
@@ -173,7 +170,7 @@ impl<'a> VictimSearch<'a> {
             short = overcommitted_on(model, pending, node);
         }
         if short.is_empty() && victims.len() > 1 {
-            self.restore_unneeded(model, &mut victims, |model, node| {
+            self.restore_unneeded(model, &mut victims, |model, _| {
                 overcommitted_on(model, pending, node).is_empty()
             });
         }
@@ -217,7 +214,7 @@ impl<'a> VictimSearch<'a> {
     }
 
     /// Removes the victims that turn out to be unnecessary, last one first, and restores them in the model.
-    /// `fits` is called with the victim's node to check whether the task still fits.
+    /// `fits` is called with each of the victim's nodes to check whether the task still fits.
     fn restore_unneeded(
         &mut self,
         model: &mut ClusterModel<'a>,
@@ -226,7 +223,13 @@ impl<'a> VictimSearch<'a> {
     ) {
         for at in (0..victims.len()).rev() {
             self.restore(model, &victims[at]);
-            if fits(model, victims[at].occupant.node) {
+            if victims[at]
+                .occupant
+                .members(model)
+                .into_iter()
+                .filter_map(|(_, node)| node)
+                .all(|node| fits(model, node))
+            {
                 victims.remove(at);
             } else {
                 self.stop(model, &victims[at]);
@@ -285,23 +288,68 @@ impl<'a> VictimSearch<'a> {
             let attempts = index.attempts_on(model.hosts.handle(node)).inspect(|_| self.work += READ_WORK);
             attempts
                 .filter(|attempt| !index.stopping().contains(attempt))
-                .map(|attempt| Occupant::of(model, attempt, node, self.now))
+                .map(|attempt| Occupant::of(model, attempt, self.now))
                 .collect()
         });
         true
     }
 
     fn stop(&mut self, model: &mut ClusterModel<'a>, Victim { occupant, .. }: &Victim<'a>) {
-        self.stopped.insert(occupant.attempt.0);
-        model.hosts.release(occupant.node, occupant.request);
-        model.quotas.release(occupant.tenant, model.state.class(occupant.class).claim());
+        for (attempt, node) in occupant.members(model) {
+            self.work += 1;
+            self.stopped.insert(attempt);
+            model.quotas.release(occupant.tenant, model.state.class(occupant.class).claim());
+            if let Some(node) = node {
+                model.hosts.release(node, occupant.request);
+            }
+        }
     }
 
     fn restore(&mut self, model: &mut ClusterModel<'a>, Victim { occupant, .. }: &Victim<'a>) {
-        self.stopped.remove(&occupant.attempt.0);
-        model.hosts.allocate(occupant.node, occupant.request);
-        model.quotas.allocate(occupant.tenant, model.state.class(occupant.class).claim(), 1);
+        for (attempt, node) in occupant.members(model) {
+            self.work += 1;
+            self.stopped.remove(&attempt);
+            model.quotas.allocate(occupant.tenant, model.state.class(occupant.class).claim(), 1);
+            if let Some(node) = node {
+                model.hosts.allocate(node, occupant.request);
+            }
+        }
     }
+}
+
+/// Chooses among nodes, each with the victims that make room on it. Priorities are compared only within a tenant, so
+/// that a tenant cannot shift preemptions to others by raising its own.
+fn cheapest(candidates: Vec<(Vec<Victim<'_>>, Slot)>) -> Option<(Vec<Victim<'_>>, Slot)> {
+    let last_resorts = |victims: &[Victim<'_>]| {
+        (
+            victims.iter().filter(|victim| victim.is_service).count(),
+            victims.iter().any(|victim| victim.is_slow),
+        )
+    };
+    let fewest = candidates.iter().map(|(victims, _)| last_resorts(victims)).min()?;
+    let candidates: Vec<_> =
+        candidates.into_iter().filter(|(victims, _)| last_resorts(victims) == fewest).collect();
+
+    // For each tenant, find the lowest priority up to which its tasks suffice on some node.
+    let mut sufficient = BTreeMap::new();
+    for (victims, _) in &candidates {
+        let mut highest = BTreeMap::new();
+        for Victim { occupant, .. } in victims {
+            let rank = highest.entry(occupant.tenant).or_insert(occupant.rank);
+            *rank = occupant.rank.max(*rank);
+        }
+        for (tenant, rank) in highest {
+            let lowest = sufficient.entry(tenant).or_insert(rank);
+            *lowest = rank.min(*lowest);
+        }
+    }
+
+    candidates.into_iter().min_by_key(|(victims, _)| {
+        let occupants = || victims.iter().map(|victim| &victim.occupant);
+        let inverts_priority = occupants().any(|occupant| occupant.rank > sufficient[&occupant.tenant]);
+        let attempts: u32 = occupants().map(|occupant| occupant.attempts).sum();
+        (inverts_priority, attempts, victims.first().copied())
+    })
 }
 
 /// Returns those of the task's requested resources that are overcommitted on a node.
@@ -325,14 +373,14 @@ const PROTECTION: Millis = Millis::from_secs(600);
 /// A live attempt on a node. Within a tenant, the attempt that sorts first is preempted first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Occupant<'a> {
-    in_gang: bool,
     rank: Reverse<u8>,
+    /// The number of attempts that stop with this one, including itself.
+    attempts: u32,
     placed: Reverse<Timestamp>,
     pub(in crate::placement) request: &'a Resources,
     pub(in crate::placement) attempt: Reverse<AttemptHandle>,
     pub(in crate::placement) tenant: TenantHandle,
     pub(in crate::placement) class: ClassHandle,
-    pub(in crate::placement) node: Slot,
     is_service: bool,
     pub(super) is_slow: bool,
     /// Whether the previous attempt was preempted.
@@ -359,10 +407,15 @@ pub(super) struct Decision {
 }
 
 impl<'a> Occupant<'a> {
+    /// Returns the attempts that stop with this one, each with its node.
+    fn members(&self, model: &ClusterModel<'_>) -> Vec<(AttemptHandle, Option<Slot>)> {
+        let members = model.state.stopped_together(self.attempt.0).into_iter();
+        members.map(|attempt| (attempt, model.hosts.slot(model.state.attempt(attempt).node))).collect()
+    }
+
     pub(in crate::placement) fn of(
         model: &ClusterModel<'a>,
         handle: AttemptHandle,
-        node: Slot,
         now: Timestamp,
     ) -> Occupant<'a> {
         let state = model.state;
@@ -374,14 +427,13 @@ impl<'a> Occupant<'a> {
         let protection =
             Millis(PROTECTION.0.saturating_mul(2u64.saturating_pow(attempt.number.saturating_sub(2))));
         Occupant {
-            in_gang: state.task_spec(step).placement.gang.is_some(),
+            attempts: if state.task_spec(step).placement.gang { step.live } else { 1 },
             rank: Reverse(run.queue_rank(state.spec(run.spec).priority)),
             placed: Reverse(attempt.placed),
             request: &state.class(attempt.class).resources,
             attempt: Reverse(handle),
             tenant: state.tenant_of_step(step),
             class: attempt.class,
-            node,
             is_service: state.is_service_attempt(handle),
             is_slow: stops_slowly(state, handle),
             was_preempted,

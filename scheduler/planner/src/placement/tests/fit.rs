@@ -6,11 +6,6 @@ use berth_types::model::{Packing, PoolSpec};
 
 use super::*;
 
-fn timeout(seconds: u64, mut task: TaskSpec) -> TaskSpec {
-    task.runtime.timeout = Some(Millis::from_secs(seconds));
-    task
-}
-
 fn spread(over: &str, shares: &[(&str, u32)], mut task: TaskSpec) -> TaskSpec {
     task.placement.spread = Some(Spread {
         over: over.into(),
@@ -167,16 +162,16 @@ fn reserves_earliest_node_and_admits_only_short_tasks() {
 }
 
 #[test]
-fn reservation_yields_to_guarantee_priority_and_expiry() {
+fn reservation_yields_to_guarantee_priority_and_a_long_wait() {
     for (tenant, priority, wait_s) in [("sure", 50, 0), ("a", 90, 0), ("b", 50, 600)] {
         let mut leader = TestLeader::with(&["4"], &["a", "b", "sure guarantee=1"]);
-        leader.start("b", tasks(1, "1"));
+        leader.start("b", tasks(2, "1"));
         let large = leader.submit("a", tasks(1, "4"));
-        leader.start("b", tasks(1, "1"));
         leader.settle();
         let small = leader.run(JobSpec { priority, ..leader.job(tenant, tasks(1, "1")) });
-        assert!(leader.pass(9).is_empty());
+        assert_eq!(leader.pass(9).is_empty(), tenant != "a");
         leader.cluster.sleep(Millis::from_secs(wait_s));
+        leader.apply(Command::Advance);
         assert_eq!(leader.settle(), []);
         assert!(leader.wait_reason(small).is_empty() && !leader.wait_reason(large).is_empty(), "{tenant}");
     }
@@ -185,7 +180,9 @@ fn reservation_yields_to_guarantee_priority_and_expiry() {
 #[test]
 fn gang_is_atomic_and_times_out() {
     let mut leader = TestLeader::with(&["2", "2"], &["a"]);
-    let too_large = leader.submit("a", gang(tasks(5, "1")));
+    let mut task = gang(tasks(5, "1"));
+    task.placement.gang_timeout = Some(Millis::from_secs(3600));
+    let too_large = leader.submit("a", task);
     assert_eq!(leader.wait_reason(too_large), "the gang needs capacity for 5 tasks, but only 4 fit now");
     let fits = leader.submit("a", gang(tasks(3, "1")));
     let mut placements = leader.planner.pass(&leader.cluster.state, 2);
@@ -210,38 +207,12 @@ fn gang_may_exceed_pass_size() {
     assert_eq!(leader.running(["a", "b"]), [1, 5]);
 }
 
-/// Creates a cluster with one 4-CPU node. Tenant `a`'s task `large` is still pending, although a later task
-/// of tenant `b` has been placed.
-fn overtaken(tenant: &str, large: TaskSpec) -> TestLeader {
-    let mut leader = TestLeader::with(&["4"], &[tenant, "b"]);
-    leader.start("b", tasks(1, "1"));
-    leader.run(JobSpec { priority: 90, ..leader.job("a", gang(tasks(9, "1"))) });
-    leader.submit("a", large);
-    leader.start("b", tasks(1, "0.1"));
-    leader.settle();
-    leader
-}
-
-#[test]
-fn stuck_reservation_is_released_half_the_time() {
-    let mut leader = overtaken("a", tasks(1, "4"));
-    let reserved = [(); 8].map(|()| {
-        leader.submit("b", tasks(1, "0.1"));
-        leader.settle();
-        leader.cluster.sleep(Millis::from_secs(600));
-        leader.state().reservations().len()
-    });
-    assert_eq!(reserved, [1, 0, 1, 1, 0, 0, 1, 1]);
-}
-
-#[test]
-fn gang_reserves_at_most_half_the_cluster() {
-    overtaken("a", gang(tasks(4, "1"))).start("b", tasks(1, "1"));
-}
-
 #[test]
 fn reservation_above_guarantee_preserves_guarantee() {
-    let mut leader = overtaken("a guarantee=2", tasks(1, "4"));
+    let mut leader = TestLeader::with(&["4"], &["a guarantee=2", "b"]);
+    leader.start("b", tasks(2, "0.5"));
+    leader.submit("a", tasks(1, "4"));
+    leader.settle();
     let small = leader.submit("a", tasks(1, "1"));
     assert!(leader.pass(9).is_empty());
     leader.settle();
@@ -253,10 +224,17 @@ fn no_reservation_for_timed_out_run() {
     let mut leader = TestLeader::with(&["4"], &["a", "b weight=0.001"]);
     leader.start("b", tasks(1, "0.5"));
     leader.run(JobSpec { timeout: Some(Millis(5)), ..leader.job("a", tasks(2, "2")) });
-    leader.start("b", tasks(1, "0.5"));
-    leader.submit("b", tasks(1, "4"));
+    leader.submit("b", tasks(1, "0.5"));
     leader.pass(9);
     leader.cluster.sleep(Millis(5));
     leader.apply(Command::Advance);
     assert!(!leader.preemption_pass());
+}
+
+#[test]
+fn a_node_with_busy_gpus_is_still_the_last_choice() {
+    let mut leader = TestLeader::with(&["4/4/1", "8/8"], &["a"]);
+    leader.start("a", tasks(1, "1/1/1"));
+    leader.submit("a", tasks(3, "3"));
+    assert_eq!(leader.pass(9), ["n1", "n1", "n0"]);
 }

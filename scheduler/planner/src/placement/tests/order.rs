@@ -53,14 +53,11 @@ fn a6_a8_share_is_divided_by_weight() {
 }
 
 #[test]
-fn a9_ties_break_by_grants_then_name() {
-    let mut leader = TestLeader::with(&["100/100"], &["e", "d", "c", "b", "a"]);
-    leader.start_all(&[("e", "3/3"), ("b", "3/3"), ("a", "3/3")]);
-    leader.start("d", tasks(2, "1.5/1.5"));
+fn a9_ties_break_by_age() {
+    let mut leader = TestLeader::with(&["100/100"], &["a", "b", "c"]);
+    leader.start_all(&[("b", "3/3"), ("a", "3/3")]);
     leader.start("c", tasks(3, "1/1"));
-    leader.set(&["c running=0"], true);
-    leader.set(&["c"], false);
-    assert_eq!(leader.order("a b c d e"), "a b e d c");
+    assert_eq!(leader.order("c a b"), "c a b");
 }
 
 #[test]

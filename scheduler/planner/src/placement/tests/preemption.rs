@@ -259,3 +259,14 @@ fn preempted_task_is_temporarily_protected() {
     leader.settle();
     assert_eq!(leader.running(["a", "b"]), [2, 2]);
 }
+
+#[test]
+fn lower_priorities_go_first_within_a_tenant_even_if_more_are_needed() {
+    for (owner, victims) in [("b", 4), ("c", 1)] {
+        let mut leader = TestLeader::with(&["4", "4"], &["a guarantee=4", "b", "c"]);
+        leader.run(JobSpec { priority: 90, ..leader.job(owner, tasks(1, "4")) });
+        leader.settle();
+        leader.start("b", tasks(4, "1"));
+        leader.expect("a", tasks(1, "4"), &vec![(owner, Reclaim); victims]);
+    }
+}

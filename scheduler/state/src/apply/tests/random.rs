@@ -111,6 +111,7 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
         ..test_task("a", &[])
     };
     first.placement.max_parallel = (shape & 68 == 68).then_some(2);
+    first.placement.gang = shape & 68 == 4 && shape.is_multiple_of(2);
     let listed = Count::LengthOf { task: 0, key: "k".into() };
     let second = TaskSpec {
         count: if shape & 8 == 0 { Count::Single } else { listed },

@@ -123,9 +123,24 @@ pub(in crate::cluster) fn delete_node(cx: &mut Change<'_>, handle: NodeHandle) {
         cx.disarm(at, Timer::DrainDeadline(handle));
     }
     tables::nodes::remove(cx.state, handle);
+    keep_name(cx, handle, node.name.clone());
     release_resources(cx.state, &node.capacity);
     hooks::take_unknown_volumes(cx.state, handle);
     cx.emit(StateEvent::NodeRemoved(handle));
+}
+
+/// Keeps the name of a deleted node, in place of that of the oldest one if there are too many.
+fn keep_name(cx: &mut Change<'_>, handle: NodeHandle, name: String) {
+    const NAMES_MAX: usize = 20_000;
+
+    let names = cx.state.tables.past_node_names();
+    let oldest = names.iter().next().map(|(oldest, _)| *oldest);
+    if names.len() >= NAMES_MAX
+        && let Some(oldest) = oldest
+    {
+        tables::past_node_names::remove(cx.state, &oldest);
+    }
+    tables::past_node_names::insert(cx.state, handle, name);
 }
 
 /// Starts a maintenance window of the given duration, or ends the current one if `duration` is `None`.

@@ -10,7 +10,10 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{DrainRequest, ProviderCall, ProviderResponse, Scale};
 use berth_types::encoding::hash;
 use berth_types::id::NodeHandle;
-use berth_types::model::{Instance, InstanceState, NodeFacts, NodeState, Pool, PoolSpec};
+use berth_types::model::{
+    Instance, InstanceState, NodeFacts, NodeState, Pool, PoolFailure, PoolFailureCause, PoolSpec,
+};
+use berth_types::time::Timestamp;
 
 use crate::cluster::nodes::disconnect::{delete_node, evacuate, set_node_state};
 use crate::cluster::nodes::drain_node;
@@ -27,7 +30,11 @@ pub(crate) fn apply_pool(cx: &mut Change<'_>, spec: PoolSpec) -> Result<Reply, R
     if spec.scaling.is_none() {
         check_no_instances(cx, &spec.name)?;
     }
-    tables::pools::insert(cx.state, spec.name.clone(), Pool { spec, applied: cx.now, observed: None });
+    tables::pools::insert(
+        cx.state,
+        spec.name.clone(),
+        Pool { spec, applied: cx.now, observed: None, failure: None },
+    );
     cx.emit(StateEvent::PoolApplied);
     Ok(Reply::Done)
 }
@@ -100,9 +107,32 @@ fn grow(cx: &mut Change<'_>, pool: &str, expected_size: u32, count: u32, reason:
 
 fn release(cx: &mut Change<'_>, name: &str, reason: String) {
     let has_files = cx.state.node_named(name).is_some_and(|node| cx.state.has_files(node));
-    if !has_files && cx.state.instance(name).is_some_and(|instance| instance.state.is_active()) {
-        begin_removal(cx, name, reason);
+    let Some(instance) = cx.state.instance(name).cloned() else { return };
+    if has_files || !instance.state.is_active() {
+        return;
     }
+
+    let now = cx.now;
+    tables::pools::update(cx.state, &instance.pool, |pool| {
+        let is_late = pool
+            .spec
+            .scaling
+            .as_ref()
+            .is_some_and(|scaling| now.since(instance.requested) >= scaling.start_timeout);
+        if instance.state.is_pending() && is_late && pool.applied <= instance.requested {
+            record_failure(pool, &instance, PoolFailureCause::NoNode, now);
+        }
+    });
+    begin_removal(cx, name, reason);
+}
+
+fn record_failure(pool: &mut Pool, instance: &Instance, cause: PoolFailureCause, now: Timestamp) {
+    let repeats = match pool.failure.as_ref().filter(|last| last.cause == cause) {
+        Some(last) if instance.requested <= last.at => return,
+        Some(last) => last.repeats.saturating_add(1),
+        None => 0,
+    };
+    pool.failure = Some(PoolFailure { cause, at: now, repeats });
 }
 
 fn begin_removal(cx: &mut Change<'_>, name: &str, reason: String) {
@@ -172,7 +202,7 @@ pub(in crate::cluster) fn on_instance_registered(cx: &mut Change<'_>, node: Node
             set_instance_state(cx, &name, InstanceState::Up);
             update_instance(cx, &name, |instance| instance.error = None);
         }
-        InstanceState::Terminating => begin_removal(cx, &name, instance.reason),
+        InstanceState::Terminating => begin_removal(cx, &name, instance.reason.clone()),
         InstanceState::Off => begin_removal(
             cx,
             &name,
@@ -181,8 +211,20 @@ pub(in crate::cluster) fn on_instance_registered(cx: &mut Change<'_>, node: Node
     }
     let facts = NodeFacts::clone(&cx.state.node(node).facts);
     tables::pools::update(cx.state, &instance.pool, |pool| {
-        if pool.applied <= instance.requested {
-            pool.observed = Some(NodeFacts { unhealthy: None, over_disk_quota: [].into(), ..facts });
+        if instance.requested < pool.applied {
+            return;
+        }
+        pool.observed = Some(NodeFacts { unhealthy: None, over_disk_quota: [].into(), ..facts });
+
+        // An agent that only reconnects says nothing about new instances.
+        if instance.registered.is_some() {
+            return;
+        }
+        let missing = pool.missing();
+        if missing.is_empty() {
+            pool.failure = None;
+        } else {
+            record_failure(pool, &instance, PoolFailureCause::Missing(missing), now);
         }
     });
 }

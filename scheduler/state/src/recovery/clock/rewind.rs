@@ -74,6 +74,7 @@ fn rewound_timer(state: &State, at: Timestamp, timer: Timer, shift: Shift) -> Op
         Timer::Retry(_)
         | Timer::Cancel(_)
         | Timer::Kill(_)
+        | Timer::StopGang(_)
         | Timer::Evacuate(_)
         | Timer::DrainDeadline(_)
         | Timer::StopJob(_)

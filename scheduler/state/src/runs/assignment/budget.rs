@@ -39,7 +39,7 @@ impl Budget {
     pub(super) fn new(task: &TaskSpec, step: &Step) -> Budget {
         let share = task.resources.get(MEMORY).and_then(|bytes| usize::try_from(bytes / MEMORY_DIVISOR).ok());
         let work = task.resources.get(MEMORY).and_then(|bytes| usize::try_from(bytes / MEMORY_PER_WORK).ok());
-        let placed_together = if task.placement.gang.is_some() { step.size.max(1) as usize } else { 1 };
+        let placed_together = if task.placement.gang { step.size.max(1) as usize } else { 1 };
         Budget {
             bytes_max: share.unwrap_or(LAUNCH_BYTES_MAX).clamp(LAUNCH_BYTES_MIN, LAUNCH_BYTES_MAX),
             work_max: work.unwrap_or(WORK_MAX).clamp(WORK_MIN, WORK_MAX).min(GANG_WORK_MAX / placed_together),

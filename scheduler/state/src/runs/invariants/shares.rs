@@ -44,10 +44,15 @@ pub(super) fn only_borrowers_are_preempted(before: &State, after: &State) -> Che
     let steps: Vec<_> = victims.map(|attempt| after.step_of_attempt(*attempt)).collect();
     for tenant in steps.iter().map(|step| after.tenant_of_step(step)) {
         let left = after.quotas_after_stops().account(tenant).own.clone();
-        let lost = steps.iter().filter(|step| after.tenant_of_step(step) == tenant);
-        let borrowed = lost
-            .flat_map(|step| after.request_of(step).iter())
-            .any(|(resource, amount)| amount > left.unused(resource));
+        let mut lost = steps.iter().filter(|step| after.tenant_of_step(step) == tenant);
+        let borrowed = lost.any(|step| {
+            let together = if after.task_spec(step).placement.gang { step.live } else { 1 };
+            after
+                .request_of(step)
+                .times(together)
+                .iter()
+                .any(|(resource, amount)| amount > left.unused(resource))
+        });
         ensure("only tenants above their guarantee are preempted", borrowed, || {
             format!("{tenant:?} {left:?}")
         })?;

@@ -20,7 +20,8 @@ use crate::runs::results::{
     decide, has_upstream_items, is_failure_allowed, item_upstream_steps, results_for,
 };
 use crate::runs::retry::setup::{continue_setup, is_repeated_setup};
-use crate::runs::task::placement::{arm_gang_timeout, check_step_size};
+use crate::runs::task::gang::arm_gang_timeout;
+use crate::runs::task::placement::check_step_size;
 use crate::runs::{assignment, tables};
 use crate::store::Change;
 use crate::{State, hooks};

@@ -1,7 +1,7 @@
 //! The `Place` and `Reserve` commands: validates the planner's decisions, then creates attempts, reserves
-//! capacity or preempts attempts. Also enforces gang timeouts.
+//! capacity or preempts attempts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
@@ -10,7 +10,7 @@ use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle, TenantH
 use berth_types::job_spec::{CONTROL_ARRAY_MAX, Control, GANG_MAX};
 use berth_types::model::{
     Attempt, AttemptState, FileLocation, Node, Preemption, PreemptionCause, RequestClass, ReservationKind,
-    Step, StepState, TaskState, Timer,
+    Step, StepState, TaskState,
 };
 use berth_types::reason::EndReason;
 
@@ -18,7 +18,6 @@ use super::{AttemptResult, attempt_ended, enter_attempt, may_stop, stop_attempt}
 use crate::cluster::Quota;
 use crate::runs::run::flow::halt_ready_task;
 use crate::runs::run::stop::stop_reason;
-use crate::runs::run::sweep_step;
 use crate::runs::semaphores::shortages;
 use crate::runs::volumes::claim_volumes;
 use crate::runs::{assignment, metering, tables};
@@ -71,16 +70,25 @@ fn place_together(cx: &mut Change<'_>, placements: &[Placement], size: u32) -> R
     match placements {
         // A placement that fails at once can finish a whole run. The next pass places the remaining tasks.
         _ if !cx.has_budget() => Err(Rejection::NotReady),
-        [only] if size <= 1 => place(cx, only),
+        [only] if size <= 1 => place(cx, only).map(|placed| check_launch(cx, placed)),
         [_, ..] if placements.len() == size as usize => {
-            cx.atomically(|cx| placements.iter().map(|placement| place(cx, placement)).sum())
+            // A task that fails at once stops the others, so they must all be placed first.
+            let all: Vec<Placed> =
+                cx.atomically(|cx| placements.iter().map(|placement| place(cx, placement)).collect())?;
+            Ok(all.into_iter().map(|placed| check_launch(cx, placed)).sum())
         }
         _ => Err(Rejection::DoesNotFit("other tasks in its gang are not placed".to_owned())),
     }
 }
 
-/// Creates an attempt for one placement. Returns the work that its launch spec took.
-fn place(cx: &mut Change<'_>, placement: &Placement) -> Result<usize, Rejection> {
+/// A new attempt that has yet to pass [`check_launch`].
+struct Placed {
+    attempt: AttemptHandle,
+    volume_failure: Option<EndReason>,
+}
+
+/// Creates an attempt for one placement.
+fn place(cx: &mut Change<'_>, placement: &Placement) -> Result<Placed, Rejection> {
     let handle = placement.task;
     let step_handle = cx.state.step_of(handle).ok_or(Rejection::NotReady)?;
     if halt_ready_task(cx, step_handle, handle) {
@@ -119,12 +127,8 @@ fn place(cx: &mut Change<'_>, placement: &Placement) -> Result<usize, Rejection>
     let volumes = claim_volumes(cx, step_handle, attempt, placement.node);
     create_attempt(cx, attempt, step_handle, handle, placement.node);
     use_reservation(cx, step_handle, placement.node);
-    if let Err(cause) = volumes {
-        let reason = EndReason::StartFailed(cause.to_string().into());
-        attempt_ended(cx, attempt, AttemptResult { at: cx.now, ..AttemptResult::from_reason(reason) });
-        return Ok(0);
-    }
-    Ok(fail_if_unresolvable(cx, attempt))
+    let volume_failure = volumes.err().map(|cause| EndReason::StartFailed(cause.to_string().into()));
+    Ok(Placed { attempt, volume_failure })
 }
 
 pub(crate) fn allocate_attempt_handle(cx: &mut Change<'_>) -> AttemptHandle {
@@ -171,8 +175,14 @@ pub(crate) fn create_attempt(
     cx.emit(StateEvent::AttemptPlaced { attempt, node });
 }
 
-/// Fails an attempt whose launch spec is too large or lacks a value. Returns the work that this took.
-fn fail_if_unresolvable(cx: &mut Change<'_>, attempt: AttemptHandle) -> usize {
+/// Fails an attempt that lacks a volume, or whose launch spec is too large or lacks a value. Returns the work that
+/// this took.
+fn check_launch(cx: &mut Change<'_>, Placed { attempt, volume_failure }: Placed) -> usize {
+    if let Some(reason) = volume_failure {
+        attempt_ended(cx, attempt, AttemptResult { at: cx.now, ..AttemptResult::from_reason(reason) });
+        return 0;
+    }
+
     let assignment::Trial { error, work } = assignment::try_launch(cx.state, attempt);
     if let Some(cause) = error {
         let result = AttemptResult { at: cx.now, ..AttemptResult::from_reason(cause.end_reason()) };
@@ -275,12 +285,20 @@ fn quotas_without(
     preemptor: TenantHandle,
 ) -> Option<QuotaTree> {
     let mut quotas = quotas.clone();
-    for (victim, _) in victims.iter().filter(|(victim, _)| is_preemptible(cx, *victim)) {
+    let mut released = BTreeSet::new();
+    for (victim, _) in victims {
+        if !is_preemptible(cx, *victim) || released.contains(victim) {
+            continue;
+        }
+
         let step = cx.state.step_of_attempt(*victim);
         let tenant = cx.state.tenant_of_step(step);
         let request = cx.state.request_of(step);
         request.iter().find(|(resource, _)| quotas.borrows(tenant, preemptor, *resource))?;
-        quotas.release(tenant, cx.state.claim_of(step));
+        for attempt in cx.state.stopped_together(*victim) {
+            released.insert(attempt);
+            quotas.release(tenant, cx.state.claim_of(step));
+        }
     }
     Some(quotas)
 }
@@ -290,10 +308,18 @@ fn is_preemptible(cx: &Change<'_>, attempt: AttemptHandle) -> bool {
 }
 
 fn preempt(cx: &mut Change<'_>, victim: AttemptHandle, preemption: Preemption) {
-    if is_preemptible(cx, victim) {
-        metering::count_preemption(cx.state, cx.state.tenant_of_step(cx.state.step_of_attempt(victim)));
-        tables::preemptions::insert(cx.state, victim, preemption);
-        stop_attempt(cx, victim, EndReason::Preempted);
+    if !is_preemptible(cx, victim) {
+        return;
+    }
+
+    // The planner bounds the number of attempts, and relies on all of them stopping in this entry.
+    let tenant = cx.state.tenant_of_step(cx.state.step_of_attempt(victim));
+    for attempt in cx.state.stopped_together(victim) {
+        metering::count_preemption(cx.state, tenant);
+        tables::preemptions::insert(cx.state, attempt, preemption.clone());
+        if may_stop(cx, attempt) {
+            stop_attempt(cx, attempt, EndReason::Preempted);
+        }
     }
 }
 
@@ -310,7 +336,7 @@ fn use_reservation(cx: &mut Change<'_>, step: StepHandle, node: NodeHandle) {
 
 /// Returns `size`, or an error if it exceeds the limit for a gang or for control tasks.
 pub(in crate::runs) fn check_step_size(cx: &Change<'_>, step: &Step, size: u32) -> Result<u32, EndReason> {
-    if size > GANG_MAX && cx.state.task_spec(step).placement.gang.is_some() {
+    if size > GANG_MAX && cx.state.task_spec(step).placement.gang {
         Err(EndReason::StartFailed(
             format!("the step has {size} tasks, but a gang is limited to {GANG_MAX}").into(),
         ))
@@ -326,31 +352,5 @@ pub(in crate::runs) fn check_step_size(cx: &Change<'_>, step: &Step, size: u32) 
         ))
     } else {
         Ok(size)
-    }
-}
-
-/// Arms the gang timeout for a step that starts waiting, if it is a gang.
-pub(in crate::runs) fn arm_gang_timeout(cx: &mut Change<'_>, step: StepHandle) {
-    if let Some(timeout) = cx.state.task_spec(cx.state.step(step)).placement.gang {
-        cx.arm(cx.now + timeout, gang_timer(cx, step));
-    }
-}
-
-pub(crate) fn check_gang_timeout(cx: &mut Change<'_>, handle: StepHandle, timer: Timer) {
-    if cx.state.queue_key(handle).is_none() || timer != gang_timer(cx, handle) {
-        return;
-    }
-    let reason = "cannot place all tasks of the gang within `gang_timeout`";
-    if !sweep_step(cx, handle, &EndReason::StartFailed(reason.into())) {
-        cx.arm(cx.now, timer);
-    }
-}
-
-fn gang_timer(cx: &Change<'_>, handle: StepHandle) -> Timer {
-    let step = cx.state.step(handle);
-    Timer::GangTimeout {
-        step: handle,
-        attempts: step.attempts,
-        retried: cx.state.run(step.run).times_retried(),
     }
 }

@@ -1,0 +1,372 @@
+//! Backfilling, after EASY (Lifka, "The ANL/IBM SP Scheduling System", JSSPP 1995); see `docs/adr/0170`.
+//!
+//! A step that does not fit at its turn reserves the capacity that will be free first. A later task may use that
+//! capacity only if it is expected to finish before it is needed. Every pass chooses the nodes anew. The state records
+//! a reservation so that it keeps its turn, and so that every server can explain it.
+
+mod forecast;
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+
+use berth_state::QuotaTree;
+use berth_state::quota::Quota;
+use berth_types::id::{StepHandle, TenantHandle};
+use berth_types::model::{Reservation, ReservationKind};
+use berth_types::resources::Resources;
+use berth_types::time::{Millis, Timestamp};
+
+use super::cluster_model::demand::Group;
+use super::cluster_model::node_set::{NodeSet, Slot};
+use super::cluster_model::{ClusterModel, Grant, PendingStep};
+use forecast::{Forecast, Forecaster};
+
+/// The bounds of the duration that is assumed for a task without a timeout.
+const PATIENCE_MIN: Millis = Millis::from_secs(600);
+const PATIENCE_MAX: Millis = Millis::from_secs(24 * 3600);
+/// Further reservations are made only while all together request at most one part in this many of a resource.
+const RESERVED_PARTS: u64 = 4;
+/// The maximum number of reservations of nodes, and that of reservations of quota alone.
+const RESERVATIONS_MAX: usize = 16;
+/// The number of one tenant's groups that a pass examines. Some of them may never fit.
+const GROUPS_EXAMINED: usize = 16;
+
+/// The reservations of one pass.
+pub(super) struct Backfill<'a> {
+    now: Timestamp,
+    holds: Vec<Hold<'a>>,
+    /// The blocked steps that have yet to reserve. That is put off until another task fits, so that a pass over a full
+    /// cluster stays cheap.
+    blocked: Vec<Blocked<'a>>,
+    examined: BTreeMap<TenantHandle, usize>,
+    /// The number of steps without a recorded reservation for which the pass may still search.
+    searches_left: usize,
+    longest_duration: OnceCell<Millis>,
+    /// The quota usage and capacity of the cluster if only services were running.
+    idle: OnceCell<(QuotaTree, Resources)>,
+}
+
+struct Blocked<'a> {
+    step: StepHandle,
+    group: &'a Group,
+    recorded: Option<&'a Reservation>,
+}
+
+/// A reservation, and what it withholds from other tasks.
+struct Hold<'a> {
+    step: StepHandle,
+    group: &'a Group,
+    reservation: Reservation,
+    /// Whether the step needs to keep its turn. Otherwise it competes again in the next pass, so that fair sharing alone
+    /// orders tasks of equal size.
+    keeps_turn: bool,
+    /// Whether the wait is expected to be so long that tasks of unknown duration may use the capacity.
+    is_stalled: bool,
+    eligible: NodeSet,
+    forecast: Forecast,
+}
+
+/// A step whose reservation is to be recorded.
+pub(super) struct Waiter {
+    pub(super) step: StepHandle,
+    pub(super) reservation: Reservation,
+    pub(super) is_stalled: bool,
+}
+
+impl Hold<'_> {
+    /// The backfill rule: returns whether a task is expected to finish before the capacity is needed.
+    fn admits(&self, now: Timestamp, timeout: Option<Millis>) -> bool {
+        match (timeout, self.reservation.free_at) {
+            (Some(timeout), Some(free_at)) => now + timeout <= free_at,
+            (Some(timeout), None) => timeout <= self.forecast.expected_wait || self.is_stalled,
+            (None, _) => self.is_stalled,
+        }
+    }
+}
+
+impl<'a> Backfill<'a> {
+    pub(super) fn new(now: Timestamp, searches: usize) -> Backfill<'a> {
+        Backfill {
+            now,
+            holds: Vec::new(),
+            blocked: Vec::new(),
+            examined: BTreeMap::new(),
+            searches_left: searches,
+            idle: OnceCell::new(),
+            longest_duration: OnceCell::new(),
+        }
+    }
+
+    /// Notes that a step did not fit at its turn. `recorded` is its reservation in the state.
+    pub(super) fn add_blocked(&mut self, pending: &PendingStep<'a>, recorded: Option<&'a Reservation>) {
+        if self.searches_left > 0 {
+            self.blocked.push(Blocked { step: pending.handle, group: pending.group, recorded });
+        }
+    }
+
+    pub(super) fn has_blocked(&self) -> bool {
+        !self.blocked.is_empty()
+    }
+
+    /// Makes the reservations of the blocked steps. `grants` are the assignments of this pass so far.
+    pub(super) fn reserve(&mut self, model: &mut ClusterModel<'a>, grants: &[Grant]) {
+        for blocked in std::mem::take(&mut self.blocked) {
+            if (blocked.recorded.is_some() || self.searches_left > 0)
+                && self.is_within_bounds(model, &blocked)
+            {
+                let hold = self.hold_for(model, &blocked, grants);
+                self.holds.extend(hold);
+            }
+        }
+    }
+
+    pub(super) fn into_waiters(self) -> Vec<Waiter> {
+        let holds = self.holds.into_iter().filter(|hold| hold.keeps_turn);
+        holds
+            .map(|Hold { step, reservation, is_stalled, .. }| Waiter { step, reservation, is_stalled })
+            .collect()
+    }
+
+    /// Returns the reservations that a task must not delay, as indexes into `holds`.
+    pub(super) fn closed_to(&self, pending: &PendingStep<'_>) -> Vec<usize> {
+        (0..self.holds.len()).filter(|at| !self.holds[*at].admits(self.now, pending.group.timeout)).collect()
+    }
+
+    /// Returns whether one of these nodes is reserved.
+    pub(super) fn is_reserved(&self, nodes: &[Slot]) -> bool {
+        self.holds.iter().any(|hold| nodes.iter().any(|node| hold.forecast.withheld.contains_key(node)))
+    }
+
+    /// Returns what some reservations withhold on each node.
+    pub(super) fn withheld(&self, holds: &[usize]) -> impl Iterator<Item = (&Slot, &Resources)> {
+        holds.iter().flat_map(|at| &self.holds[*at].forecast.withheld)
+    }
+
+    /// Updates the reservations that have admitted a step's assignments after the first `before`. What those are certain to
+    /// release in time need not be withheld.
+    pub(super) fn note_backfill(&mut self, pending: &PendingStep<'_>, before: usize) {
+        let Some(timeout) = pending.group.timeout else { return };
+        for hold in self.holds.iter_mut().filter(|hold| hold.reservation.free_at >= Some(self.now + timeout))
+        {
+            for node in &pending.assigned[before..] {
+                hold.forecast
+                    .withheld
+                    .entry(*node)
+                    .and_modify(|amounts| amounts.saturating_sub(pending.request));
+            }
+        }
+    }
+
+    /// Lets the steps keep their turn whose reservations have kept a task off these nodes.
+    pub(super) fn note_refusal(&mut self, holds: &[usize], nodes: &[Slot]) {
+        for at in holds {
+            let hold = &mut self.holds[*at];
+            hold.keeps_turn |= nodes.iter().any(|node| hold.forecast.withheld.contains_key(node));
+        }
+    }
+
+    /// Returns whether a task needs quota that is reserved. The steps that it is reserved for then keep their turn.
+    pub(super) fn refuse_quota(&mut self, model: &ClusterModel<'_>, pending: &PendingStep<'_>) -> bool {
+        let tenant = pending.group.tenant;
+        let limited = model.quotas.path(tenant).filter(|(_, account)| account.has_limits);
+        let scope = match limited.last() {
+            // Lending limits apply to the whole cluster.
+            _ if !model.quotas.unlendable().is_empty() => None,
+            Some((highest, _)) => Some(highest),
+            None => return false,
+        };
+
+        let holds: Vec<_> = self
+            .holds
+            .iter_mut()
+            .filter(|hold| {
+                model.quotas.is_within(hold.group.tenant, scope)
+                    && reserves_quota(self.now.since(hold.reservation.since))
+            })
+            .collect();
+        if holds.is_empty() {
+            return false;
+        }
+
+        let mut quotas = model.quotas.clone();
+        for hold in &holds {
+            quotas.allocate(hold.group.tenant, hold.group.claim(), hold.group.gang_size);
+        }
+        let quota = Quota::of(model.state, tenant).within(&quotas, &model.cluster);
+        let Some(excess) = quota.excess(pending.group.claim(), pending.group.gang_size) else { return false };
+
+        for hold in holds {
+            hold.keeps_turn |= quotas.is_within(hold.group.tenant, excess.owner);
+        }
+        true
+    }
+
+    /// Bounds the capacity that is held idle. A stalled reservation does not count, so that it cannot starve other steps.
+    fn is_within_bounds(&self, model: &ClusterModel<'_>, blocked: &Blocked<'_>) -> bool {
+        let group = blocked.group;
+        if self.holds.iter().any(|hold| hold.step == blocked.step) {
+            return false;
+        }
+
+        let mut reserved = Resources::NONE;
+        for hold in self.holds.iter().filter(|hold| !hold.is_stalled) {
+            if hold.group.tenant == group.tenant {
+                return false;
+            }
+            if !hold.reservation.nodes.is_empty() {
+                reserved.add(&hold.group.request.times(hold.group.gang_size));
+            }
+        }
+
+        reserved.is_empty()
+            || group.request.times(group.gang_size).iter().all(|(resource, amount)| {
+                reserved.get(resource).saturating_add(amount)
+                    <= model.hosts.total().get(resource) / RESERVED_PARTS
+            })
+    }
+
+    /// Returns `None` if waiting for running tasks cannot help the step.
+    fn hold_for(
+        &mut self,
+        model: &mut ClusterModel<'a>,
+        blocked: &Blocked<'a>,
+        grants: &[Grant],
+    ) -> Option<Hold<'a>> {
+        let &Blocked { step, group, recorded } = blocked;
+        let pending = PendingStep::new(model.state, step, group);
+        let is_over_limit = model.excess(&pending).is_some();
+        let of_same_kind =
+            self.holds.iter().filter(|hold| hold.reservation.nodes.is_empty() == is_over_limit);
+        if of_same_kind.count() >= RESERVATIONS_MAX {
+            return None;
+        }
+
+        let mut eligible = model.eligible(&pending);
+        if group.one_per_node {
+            grants
+                .iter()
+                .filter(|grant| grant.step == step)
+                .for_each(|grant| eligible.set(grant.node, false));
+        }
+        if eligible.is_empty() {
+            return None;
+        }
+
+        if recorded.is_none() {
+            let examined = self.examined.entry(group.tenant).or_default();
+            if *examined == GROUPS_EXAMINED {
+                return None;
+            }
+            *examined += 1;
+        }
+        if !self.can_ever_start(model, &pending, &eligible) {
+            return None;
+        }
+
+        // A step that is over a limit reserves only quota.
+        let since = recorded.map_or(self.now, |recorded| recorded.since);
+        let waited = self.now.since(since);
+        let (forecast, is_stalled) = if is_over_limit {
+            (Forecast::default(), !reserves_quota(waited))
+        } else {
+            self.searches_left -= usize::from(recorded.is_none());
+            let forecaster = Forecaster::new(model, self.now, recorded, grants);
+            let forecast = forecaster.choose_nodes(model, &pending, &self.unreserved(&eligible))?;
+            let is_stalled = self.is_stalled(model, &forecast, waited);
+            (forecast, is_stalled)
+        };
+
+        // Keeping its turn would put the step ahead of those that have to compete again.
+        let is_first = self.holds.iter().all(|hold| {
+            hold.keeps_turn || hold.reservation.nodes.is_empty() || !hold.eligible.intersects(&eligible)
+        });
+        let keeps_turn = recorded.is_some() || (is_first && forecast.accumulates);
+        let nodes = forecast.nodes.iter().map(|node| model.hosts.handle(*node)).collect();
+        let reservation =
+            Reservation { kind: ReservationKind::Waits, nodes, since, free_at: forecast.free_at };
+        Some(Hold { step, group, reservation, keeps_turn, is_stalled, eligible, forecast })
+    }
+
+    /// A task without a timeout is assumed to run as long as the longest recent one. It is therefore admitted only if the
+    /// attempts in the way have outlasted all of those, which suggests that they may never finish.
+    fn is_stalled(&self, model: &ClusterModel<'_>, forecast: &Forecast, waited: Millis) -> bool {
+        if waited < PATIENCE_MIN || forecast.free_at.is_some_and(|at| at <= self.now + PATIENCE_MAX) {
+            return false;
+        }
+
+        let longest = *self.longest_duration.get_or_init(|| forecast::longest_recent_duration(model.state));
+        forecast.expected_wait >= longest.clamp(PATIENCE_MIN, PATIENCE_MAX)
+    }
+
+    fn unreserved(&self, nodes: &NodeSet) -> NodeSet {
+        let mut nodes = nodes.clone();
+        for hold in self.holds.iter().filter(|hold| !hold.is_stalled) {
+            hold.forecast.nodes.iter().for_each(|node| nodes.set(*node, false));
+        }
+        nodes
+    }
+
+    /// Returns whether a recorded reservation would block a higher-priority task of the same tenant.
+    pub(super) fn blocks_higher_priority(
+        &self,
+        model: &mut ClusterModel<'a>,
+        pending: &PendingStep<'_>,
+        reserved: &[Slot],
+    ) -> bool {
+        let run = model.state.run(pending.step.run);
+        let rank = run.queue_rank(model.state.spec(run.spec).priority);
+        let heads = model.demand.queues()[&pending.group.tenant].heads.iter();
+        let mut higher = heads.take_while(|((other, _), _)| *other < rank).take(GROUPS_EXAMINED);
+        higher.any(|((_, step), group)| {
+            let other = PendingStep::new(model.state, *step, group);
+            let eligible = model.eligible(&other);
+            (reserved.is_empty() || reserved.iter().any(|node| eligible.contains(*node)))
+                && other.remaining >= group.gang_size
+                && model.state.tables().reservations().get(step).is_none()
+                && self.can_ever_start(model, &other, &eligible)
+                && Forecaster::new(model, self.now, None, &[])
+                    .choose_nodes(model, &other, &eligible)
+                    .is_some()
+        })
+    }
+
+    fn can_ever_start(&self, model: &ClusterModel<'_>, pending: &PendingStep<'_>, nodes: &NodeSet) -> bool {
+        model.permits.allows(pending.group)
+            && ever_fits(model, pending, nodes)
+            && (model.excess(pending).is_none() || self.is_ever_allowed(model, pending))
+    }
+
+    /// Returns whether the limits would allow the next task or gang if only services were running.
+    fn is_ever_allowed(&self, model: &ClusterModel<'_>, pending: &PendingStep<'_>) -> bool {
+        let state = model.state;
+        let (unused, cluster) = self.idle.get_or_init(|| {
+            let mut quotas = QuotaTree::from_tables(state.tables(), state.index().resources());
+            for (attempt, _) in state.tables().health().iter() {
+                let step = state.step_of_attempt(*attempt);
+                quotas.allocate(state.tenant_of_step(step), state.claim_of(step), 1);
+            }
+            (quotas, model.hosts.schedulable_total())
+        });
+        Quota::of(state, pending.group.tenant)
+            .within(unused, cluster)
+            .excess(pending.group.claim(), pending.group.gang_size)
+            .is_none()
+    }
+}
+
+/// Returns whether the next task or gang would fit on these nodes if they were empty.
+fn ever_fits(model: &ClusterModel<'_>, pending: &PendingStep<'_>, nodes: &NodeSet) -> bool {
+    let max_tasks = if pending.group.one_per_node { 1 } else { pending.group.gang_size };
+    let slots_on = |node| {
+        (1..=max_tasks).take_while(move |tasks| {
+            pending.request.times(*tasks).fits_into(&model.hosts.node(node).capacity)
+        })
+    };
+    nodes.iter().flat_map(slots_on).nth(pending.group.gang_size as usize - 1).is_some()
+}
+
+/// Returns whether a reservation of this age counts toward its tenant's limits. The attempts that use up a limit are
+/// not forecast and may never finish, so it does in every other period, and the periods double.
+fn reserves_quota(age: Millis) -> bool {
+    (age.0 / PATIENCE_MIN.0).checked_ilog2().is_none_or(|period| period % 2 == 1)
+}

@@ -1,0 +1,320 @@
+//! Predicts where and when a blocked step will fit.
+//!
+//! Durations are heavy-tailed, so an attempt without a timeout is expected to run for as long again as it already has
+//! (Harchol-Balter and Downey, "Exploiting Process Lifetime Distributions for Dynamic Load Balancing", TOCS 1997).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_state::State;
+use berth_types::encoding::hash;
+use berth_types::id::RunHandle;
+use berth_types::model::{Reservation, Step, StepState};
+use berth_types::resources::Resources;
+use berth_types::time::{Millis, Timestamp};
+
+use crate::placement::cluster_model::node_set::{NodeSet, Slot};
+use crate::placement::cluster_model::{ClusterModel, Grant, PendingStep};
+use crate::placement::fair_share::Share;
+
+/// A search examines this many of the nodes that are closest to fitting, and as many others.
+const NODES_EXAMINED: usize = 16;
+/// The number of the cluster's latest steps in which to look for durations.
+const STEPS_EXAMINED: usize = 512;
+
+#[derive(Default)]
+pub(super) struct Forecast {
+    /// The node of each task, in ascending order.
+    pub(super) nodes: Vec<Slot>,
+    /// What has to stay free on each of those nodes.
+    pub(super) withheld: BTreeMap<Slot, Resources>,
+    /// See [`Reservation::free_at`].
+    pub(super) free_at: Option<Timestamp>,
+    pub(super) expected_wait: Millis,
+    /// Whether the step has to collect the capacity of several tasks or gangs.
+    pub(super) accumulates: bool,
+}
+
+pub(super) struct Forecaster<'pass> {
+    now: Timestamp,
+    since: Timestamp,
+    /// The number of tasks for which each node is already reserved.
+    reserved: BTreeMap<Slot, usize>,
+    grants: &'pass [Grant],
+}
+
+/// A batch attempt. Services never release their capacity, so forecasts leave them out.
+struct Occupant<'a> {
+    step: &'a Step,
+    request: &'a Resources,
+    placed: Timestamp,
+    /// When its timeout expires, or [`Timestamp::MAX`].
+    deadline: Timestamp,
+}
+
+/// Room for one task on a node. The one that sorts first is reserved first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Opening {
+    at: Timestamp,
+    is_new: bool,
+    shortfall: Share,
+    node: Slot,
+}
+
+type Occupants<'a> = BTreeMap<Slot, Vec<Occupant<'a>>>;
+
+impl<'pass> Forecaster<'pass> {
+    pub(super) fn new(
+        model: &ClusterModel<'_>,
+        now: Timestamp,
+        recorded: Option<&Reservation>,
+        grants: &'pass [Grant],
+    ) -> Self {
+        let mut reserved = BTreeMap::new();
+        for node in
+            recorded.iter().flat_map(|recorded| &recorded.nodes).filter_map(|node| model.hosts.slot(*node))
+        {
+            *reserved.entry(node).or_default() += 1;
+        }
+        Forecaster { now, since: recorded.map_or(now, |recorded| recorded.since), reserved, grants }
+    }
+
+    /// Chooses those of `nodes` on which the next task or gang is expected to fit first. Returns `None` if it would not
+    /// fit even after all batch attempts have finished.
+    pub(super) fn choose_nodes<'a>(
+        &self,
+        model: &ClusterModel<'a>,
+        pending: &PendingStep<'a>,
+        nodes: &NodeSet,
+    ) -> Option<Forecast> {
+        let mut occupants = self.occupants(model, self.candidates(model, pending, nodes));
+        let mut openings = Vec::new();
+        for (&node, occupants) in &mut occupants {
+            openings.extend(self.openings(model, pending, node, occupants));
+        }
+        openings.sort();
+
+        let nodes = model.first_feasible(pending, openings.iter().map(|opening| opening.node).collect())?;
+        let forecast = self.forecast(model, pending, nodes, &mut occupants);
+        let Some(free_at) = forecast.free_at else { return Some(forecast) };
+
+        // Of all that is certain to be free by then, take what is released last. The rest is EASY's "extra nodes".
+        let mut in_time = Vec::new();
+        for (&node, occupants) in &mut occupants {
+            let times = fit_times(model, pending, node, occupants, |occupant| occupant.deadline);
+            in_time.extend(times.into_iter().filter(|at| *at <= free_at).map(|at| (at, node)));
+        }
+        in_time.sort();
+        let Some(nodes) =
+            model.first_feasible(pending, in_time.iter().rev().map(|(_, node)| *node).collect())
+        else {
+            return Some(forecast);
+        };
+        Some(self.forecast(model, pending, nodes, &mut occupants))
+    }
+
+    /// Returns the nodes to examine. The closest ones may be occupied forever, so a sample of the others is included,
+    /// which changes every second.
+    fn candidates(
+        &self,
+        model: &ClusterModel<'_>,
+        pending: &PendingStep<'_>,
+        nodes: &NodeSet,
+    ) -> BTreeSet<Slot> {
+        let count = NODES_EXAMINED + 2 * pending.group.gang_size as usize;
+        let mut all: Vec<_> = nodes.iter().map(|node| (shortfall(model, pending, node), node)).collect();
+        if all.len() <= 2 * count {
+            return nodes.iter().collect();
+        }
+
+        let start =
+            usize::try_from(hash::checksum(&(self.now.0 / 1000)).below(all.len() as u64)).unwrap_or(0);
+        let mut chosen: BTreeSet<Slot> =
+            all.iter().cycle().skip(start).take(count).map(|(_, node)| *node).collect();
+        let (closest, ..) = all.select_nth_unstable(count);
+        chosen.extend(closest.iter().map(|(_, node)| *node));
+        chosen.extend(self.reserved.keys().filter(|node| nodes.contains(**node)));
+        chosen
+    }
+
+    fn occupants<'a>(&self, model: &ClusterModel<'a>, nodes: BTreeSet<Slot>) -> Occupants<'a> {
+        let state = model.state;
+        let occupant = |step: &'a Step, placed: Timestamp| {
+            let spec = state.task_spec(step);
+            if spec.service.is_some() {
+                return None;
+            }
+
+            // An attempt that has outlasted its timeout was slow to start or is slow to stop.
+            let deadline = spec.runtime.timeout.map(|timeout| placed + timeout).filter(|at| *at >= self.now);
+            Some(Occupant {
+                step,
+                request: state.request_of(step),
+                placed,
+                deadline: deadline.unwrap_or(Timestamp::MAX),
+            })
+        };
+
+        let mut all = Occupants::new();
+        for node in nodes {
+            let attempts = state.index().attempts_on(model.hosts.handle(node));
+            let running = attempts.filter_map(|attempt| {
+                occupant(state.step_of_attempt(attempt), state.attempt(attempt).placed)
+            });
+            all.insert(node, running.collect());
+        }
+        for grant in self.grants {
+            if let Some(on_node) = all.get_mut(&grant.node) {
+                on_node.extend(occupant(state.step(grant.step), self.now));
+            }
+        }
+        all
+    }
+
+    fn openings(
+        &self,
+        model: &ClusterModel<'_>,
+        pending: &PendingStep<'_>,
+        node: Slot,
+        occupants: &mut [Occupant<'_>],
+    ) -> Vec<Opening> {
+        let reserved = self.reserved.get(&node).copied().unwrap_or(0);
+        let shortfall = shortfall(model, pending, node);
+
+        // Unreserved nodes keep starting attempts, which look short because they are young. A move must therefore save half
+        // of the time waited so far, or the reservation could wander forever.
+        let move_cost = Millis(self.now.since(self.since).0 / 2);
+        let [staying, moving] = [Millis(0), move_cost].map(|cost| {
+            fit_times(model, pending, node, occupants, |occupant| match occupant.deadline {
+                Timestamp::MAX => self.now + self.now.since(occupant.placed) + cost,
+                deadline => deadline,
+            })
+        });
+
+        let times = staying.into_iter().take(reserved).chain(moving.into_iter().skip(reserved));
+        times
+            .enumerate()
+            .map(|(task, at)| Opening { at, is_new: task >= reserved, shortfall, node })
+            .collect()
+    }
+
+    fn forecast(
+        &self,
+        model: &ClusterModel<'_>,
+        pending: &PendingStep<'_>,
+        mut nodes: Vec<Slot>,
+        occupants: &mut Occupants<'_>,
+    ) -> Forecast {
+        nodes.sort_unstable();
+        let mut all_fit_at = |end: &dyn Fn(&Occupant<'_>) -> Timestamp| {
+            let times = nodes.chunk_by(Slot::eq).map(|tasks| {
+                let occupants = occupants.entry(tasks[0]).or_default();
+                fit_times(model, pending, tasks[0], occupants, end)[tasks.len() - 1]
+            });
+            times.fold(self.now, Timestamp::max)
+        };
+        let free_at = Some(all_fit_at(&|occupant| occupant.deadline)).filter(|at| *at < Timestamp::MAX);
+        let expected_wait = all_fit_at(&|occupant| self.expected_end(occupant)).since(self.now);
+
+        let mut withheld: BTreeMap<Slot, Resources> = BTreeMap::new();
+        for node in &nodes {
+            withheld.entry(*node).or_default().add(pending.request);
+        }
+        let accumulates = needs_several(model, &withheld, occupants);
+
+        // What is certain to be released in time need not be free now.
+        if let Some(free_at) = free_at {
+            for (node, amounts) in &mut withheld {
+                for occupant in occupants[node].iter().filter(|occupant| occupant.deadline <= free_at) {
+                    amounts.saturating_sub(occupant.request);
+                }
+            }
+        }
+        Forecast { nodes, withheld, free_at, expected_wait, accumulates }
+    }
+
+    /// Estimates the end of an attempt for the backfill rule. The age of one that started after the reservation is
+    /// reduced by the time that the step had waited by then. Wrong estimates therefore cannot justify more backfilling
+    /// forever: it stops once the step has waited for as long as the longest attempt runs.
+    fn expected_end(&self, occupant: &Occupant<'_>) -> Timestamp {
+        let age = self.now.since(occupant.placed + occupant.placed.since(self.since));
+        occupant.deadline.min(self.now + age)
+    }
+}
+
+/// Returns the longest duration among the cluster's latest batch steps.
+pub(super) fn longest_recent_duration(state: &State) -> Millis {
+    let handles = (0..state.tables().header.next.run).rev().take(STEPS_EXAMINED);
+    let runs =
+        handles.filter_map(|run| state.tables().runs().get(RunHandle(run))).filter(|run| !run.compacting);
+    let steps = runs.flat_map(|run| run.step_handles()).take(STEPS_EXAMINED).map(|step| state.step(step));
+    let batch = steps.filter(|step| {
+        let spec = state.task_spec(step);
+        step.state == StepState::Succeeded && spec.service.is_none() && spec.control().is_none()
+    });
+    batch.filter_map(|step| step.times.duration()).max().unwrap_or_default()
+}
+
+/// Returns when each further task fits on a node if its occupants finish at `end`. The time is zero if it fits now.
+fn fit_times(
+    model: &ClusterModel<'_>,
+    pending: &PendingStep<'_>,
+    node: Slot,
+    occupants: &mut [Occupant<'_>],
+    end: impl Fn(&Occupant<'_>) -> Timestamp,
+) -> Vec<Timestamp> {
+    occupants.sort_by_key(&end);
+    let mut occupants = occupants.iter();
+    let mut released = Resources::NONE;
+    let mut at = Timestamp(0);
+    let mut times = Vec::new();
+
+    let tasks_max = if pending.group.one_per_node { 1 } else { pending.group.gang_size };
+    for tasks in 1..=tasks_max {
+        while !fits_after(model, node, &pending.request.times(tasks), &released) {
+            let Some(occupant) = occupants.next() else { return times };
+            released.add(occupant.request);
+            at = end(occupant);
+        }
+        times.push(at);
+    }
+    times
+}
+
+/// Returns whether more than one task or gang has to finish before `needed` is free.
+fn needs_several(
+    model: &ClusterModel<'_>,
+    needed: &BTreeMap<Slot, Resources>,
+    occupants: &Occupants<'_>,
+) -> bool {
+    let short = needed.iter().filter(|(node, amounts)| !model.hosts.fits(**node, amounts));
+    let Some((first, _)) = short.clone().next() else { return false };
+    let is_one_node = short.clone().nth(1).is_none();
+
+    let steps: BTreeMap<_, _> =
+        occupants[first].iter().map(|occupant| (occupant.step.first_task, occupant)).collect();
+    !steps.into_iter().any(|(step, occupant)| {
+        if !model.state.task_spec(occupant.step).placement.gang {
+            return is_one_node && fits_after(model, *first, &needed[first], occupant.request);
+        }
+
+        short.clone().all(|(node, amounts)| {
+            let members = occupants[node].iter().map(|other| u32::from(other.step.first_task == step)).sum();
+            fits_after(model, *node, amounts, &occupant.request.times(members))
+        })
+    })
+}
+
+fn fits_after(model: &ClusterModel<'_>, node: Slot, needed: &Resources, released: &Resources) -> bool {
+    needed.iter().all(|(resource, amount)| {
+        model.hosts.free(node, resource) + i128::from(released.get(resource)) >= amount.into()
+    })
+}
+
+/// Returns the largest part of any requested resource that is not free on a node.
+fn shortfall(model: &ClusterModel<'_>, pending: &PendingStep<'_>, node: Slot) -> Share {
+    let parts = pending.request.iter().map(|(resource, amount)| {
+        let missing = u64::try_from(i128::from(amount) - model.hosts.free(node, resource)).unwrap_or(0);
+        Share::new(missing, amount)
+    });
+    parts.max().unwrap_or(Share::new(0, 1))
+}

@@ -1,0 +1,60 @@
+//! Follows the suggestions of `berth why`, and checks that the task then starts.
+
+use super::*;
+
+impl TestLeader {
+    /// Returns what follows `prefix` in a suggestion for a run.
+    fn suggestion(&self, run: RunHandle, prefix: &str) -> Option<String> {
+        let why = explain::explain_step(self.state(), self.cluster.step(run, 0)).unwrap();
+        why.advice.iter().find_map(|text| Some(text.split_once(prefix)?.1.trim_end_matches('`').to_owned()))
+    }
+}
+
+#[test]
+fn a_timeout_is_suggested_only_if_it_helps() {
+    for (running, helps) in [(tasks(1, "1"), false), (timeout(60, tasks(1, "1")), true)] {
+        let mut leader = TestLeader::with(&["4"], &["a"]);
+        leader.start("a", running);
+        leader.submit("a", tasks(1, "4"));
+        let small = leader.submit("a", tasks(1, "1"));
+        leader.settle();
+
+        let deadline = (leader.cluster.now + Millis::from_secs(60)).rfc3339();
+        let suggestion = leader.suggestion(small, "set a `timeout`");
+        assert_eq!(suggestion.map(|text| text.contains(&deadline)), helps.then_some(true));
+        leader.submit("a", timeout(60, tasks(1, "1")));
+        assert_eq!(leader.pass(9).len(), usize::from(helps));
+    }
+}
+
+#[test]
+fn a_guarantee_is_suggested_only_if_it_is_accepted_and_helps() {
+    for (tenants, helps) in [
+        (["p", "b", "c"], true),
+        (["p", "b guarantee=1", "c guarantee=1"], true),
+        (["p", "b", "c guarantee=3"], false),
+        (["p", "b guarantee=3", "c"], false),
+        (["p guarantee=1", "b", "c"], false),
+    ] {
+        let mut leader = TestLeader::with(&["4"], &tenants);
+        leader.set(&["a parent=p"], false);
+        leader.start("b", tasks(4, "1"));
+        let run = leader.submit("a", tasks(1, "2"));
+
+        let suggestion = leader.suggestion(run, "--guarantee cpu=");
+        assert_eq!(suggestion.is_some(), helps, "{tenants:?}");
+        let cpus = suggestion.as_deref().unwrap_or("2");
+        assert_eq!(leader.set(&[&format!("a parent=p guarantee={cpus}")], false).is_empty(), helps);
+        leader.settle();
+        assert!(!helps || leader.wait_reason(run).is_empty(), "{tenants:?}");
+    }
+}
+
+#[test]
+fn suggested_amounts_are_not_rounded_down() {
+    let mut leader = TestLeader::with(&["4/9999999"], &["a limit=4/1200000"]);
+    let resources = [("memory".into(), 1030 << 20)].into();
+    let run = leader.submit("a", TaskSpec { resources, ..array("a", 2) });
+    leader.settle();
+    assert_eq!(leader.suggestion(run, "--limit memory=").unwrap(), "2060Mi");
+}

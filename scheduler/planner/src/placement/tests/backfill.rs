@@ -1,0 +1,144 @@
+//! Reservations and backfilling.
+
+use proptest::prelude::*;
+
+use super::*;
+
+impl TestLeader {
+    /// Fills the free capacity with tasks of one CPU that start one period apart, and queues many more.
+    fn start_stream(&mut self, tenant: &str, period: Millis) -> RunHandle {
+        let run = self.submit(tenant, tasks(9999, "1"));
+        while !self.pass(1).is_empty() {
+            self.cluster.sleep(period);
+        }
+        run
+    }
+}
+
+#[test]
+fn a_reservation_moves_to_where_capacity_is_released() {
+    for long in [tasks(1, "4"), tasks(1, "3.5"), timeout(36_000, tasks(1, "4"))] {
+        let mut leader = TestLeader::with(&["4", "4"], &["long", "small", "large"]);
+        leader.start("long", long);
+        let small = leader.start_stream("small", SECOND);
+        let large = leader.submit("large", tasks(1, "4"));
+        leader.run_for(30, SECOND, [(small, 10)]);
+        assert_eq!(leader.wait_reason(large), "");
+    }
+}
+
+#[test]
+fn a_later_task_starts_only_if_it_does_not_delay_the_first() {
+    for (large, timeout_s, starts) in [("4", 72_000, false), ("4", 3600, true), ("3", 72_000, true)] {
+        let mut leader = TestLeader::with(&["4"], &["a"]);
+        leader.start("a", timeout(3600, tasks(1, "2")));
+        leader.run(JobSpec { priority: 100, ..leader.job("a", tasks(1, large)) });
+        leader.run(JobSpec { priority: 0, ..leader.job("a", timeout(timeout_s, tasks(1, "1"))) });
+        assert_eq!(leader.pass(9).len(), usize::from(starts), "{large} {timeout_s}");
+    }
+}
+
+#[test]
+fn a_gang_reserves_if_it_can_ever_fit() {
+    for (size, running) in [(5, [3, 5]), (8, [0, 8]), (9, [8, 0])] {
+        let mut leader = TestLeader::with(&["4", "4"], &["small", "large"]);
+        let small = leader.start_stream("small", SECOND);
+        leader.submit("large", gang(tasks(size, "1")));
+        leader.run_for(9, SECOND, [(small, 9)]);
+        assert_eq!(leader.running(["small", "large"]), running);
+    }
+}
+
+#[test]
+fn idle_capacity_is_bounded_for_the_whole_cluster() {
+    let mut leader = TestLeader::with(&["8"; 3], &["long", "small", "a", "b", "c"]);
+    leader.start("long", TaskSpec { one_per_node: true, ..tasks(3, "1") });
+    for tenant in ["a", "b", "c"] {
+        leader.submit(tenant, tasks(1, "8"));
+    }
+    let small = leader.submit("small", tasks(9999, "1"));
+    for _ in 0..10 {
+        leader.run_for(1, Millis::from_secs(300), [(small, 1)]);
+        assert!(leader.running(["small"])[0] >= 14);
+    }
+    assert_eq!(leader.running(["small"]), [21], "nothing is held for tasks that show no sign of ending");
+}
+
+#[test]
+fn a_task_that_never_ends_does_not_block_a_node_or_a_limit_forever() {
+    for (node, tenant) in [("4", "a"), ("9", "a limit=4"), ("4", "a limit=4")] {
+        let mut leader = TestLeader::with(&[node], &[tenant]);
+        leader.start("a", tasks(1, "1"));
+        leader.submit("a", tasks(1, "4"));
+        leader.submit("a", tasks(1, "1"));
+        leader.settle();
+        assert_eq!(leader.running(["a"]), [1]);
+
+        // No event occurs, so only a preemption pass can make the leader place tasks again.
+        leader.cluster.sleep(Millis::from_secs(600));
+        assert!(leader.preemption_pass());
+        assert_eq!(leader.pass(9).len(), 1, "{node} {tenant}");
+    }
+}
+
+#[test]
+fn a_stalled_reservation_does_not_starve_other_large_tasks() {
+    let mut leader = TestLeader::with(&["4"], &["a", "small"]);
+    leader.start("small", tasks(1, "1"));
+    let small = leader.start_stream("small", Millis::from_secs(60));
+    leader.submit("a", tasks(1, "4"));
+    leader.run_for(12, Millis::from_secs(60), [(small, 3)]);
+    let second = leader.submit("a", tasks(1, "3"));
+    leader.run_for(4, Millis::from_secs(60), [(small, 3)]);
+    assert_eq!(leader.wait_reason(second), "");
+}
+
+#[test]
+fn a_reservation_holds_for_as_long_as_recent_tasks_have_run() {
+    let mut leader = TestLeader::with(&["4"], &["a"]);
+    let earlier = leader.start("a", tasks(1, "1"));
+    leader.run_for(3, HOUR, [(earlier, 3)]);
+    leader.start("a", tasks(1, "1"));
+    leader.submit("a", tasks(1, "4"));
+
+    // Over four hours, one task starts after the first and one after the third. Neither is stopped.
+    let short = leader.submit("a", timeout(3600, tasks(1, "1")));
+    let unknown = leader.submit("a", tasks(1, "1"));
+    assert_eq!(leader.run_for(4, HOUR, [(short, 1), (unknown, 9)]), [1, 1]);
+}
+
+#[test]
+fn steps_that_need_no_nodes_do_not_use_up_the_reservations() {
+    let mut leader = TestLeader::with(&["5"], &["small", "large"]);
+    for number in 0..20 {
+        let name = format!("t{number}");
+        leader.set(&[&format!("{name} running=1 weight=99")], false);
+        leader.submit(&name, tasks(2, "0.01"));
+    }
+    leader.settle();
+
+    let small = leader.start_stream("small", SECOND);
+    leader.start("large", tasks(1, "0.1"));
+    let large = leader.submit("large", tasks(1, "4"));
+    leader.run_for(6, SECOND, [(small, 5)]);
+    assert_eq!(leader.wait_reason(large), "");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(12))]
+
+    #[test]
+    fn no_task_starves_whatever_the_durations(
+        nodes in 1usize..4,
+        duration in 2u64..9,
+        period in prop::sample::select(vec![SECOND, Millis::from_secs(300), HOUR]),
+        is_gang: bool,
+    ) {
+        let mut leader = TestLeader::with(&vec!["3"; nodes], &["small", "large"]);
+        let small = leader.start_stream("small", period);
+        let whole_cluster = gang(tasks(u32::try_from(nodes).unwrap(), "3"));
+        let large = leader.submit("large", if is_gang { whole_cluster } else { tasks(1, "3") });
+        leader.run_for(3 * duration, period, [(small, duration)]);
+        prop_assert_eq!(leader.wait_reason(large), "");
+    }
+}

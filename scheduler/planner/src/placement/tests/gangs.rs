@@ -1,0 +1,98 @@
+//! A gang stops and restarts as a unit.
+
+use berth_types::command::DrainRequest;
+
+use super::*;
+
+#[test]
+fn preemption_requeues_the_whole_gang_without_a_retry() {
+    let mut leader = TestLeader::with(&["4"], &["a", "b guarantee=1"]);
+    let run = leader.start("a", gang(tasks(4, "1")));
+    let owner = leader.submit("b", tasks(1, "1"));
+    assert_eq!((leader.settle().len(), leader.running(["a", "b"])), (4, [0, 1]));
+
+    leader.finish(owner, 1);
+    assert_eq!(leader.pass(9).len(), 4);
+    leader.end_all();
+    assert_eq!(leader.cluster.result_of(run), Some(EndReason::Succeeded));
+}
+
+#[test]
+fn victim_selection_counts_the_members_on_other_nodes() {
+    let mut leader = TestLeader::with(&["2"; 4], &["a", "b guarantee=2"]);
+    leader.start("a", tasks(2, "1"));
+    let run = leader.start("a", gang(tasks(3, "2")));
+    leader.submit("b", tasks(1, "2"));
+    assert_eq!((leader.settle().len(), leader.attempts_of(run).len()), (2, 3));
+}
+
+#[test]
+fn unfinished_members_restart_together_after_any_interruption() {
+    for cause in ["drain", "loss", "agent shutdown"] {
+        let mut leader = TestLeader::with(&["1"; 9], &["a"]);
+        let run = leader.start("a", gang(tasks(5, "1")));
+        leader.finish(run, 1);
+
+        let first = leader.attempts_of(run)[0];
+        if cause == "drain" {
+            let drain = Some(DrainRequest { stop_after: Some(Millis(0)), force: true });
+            leader.apply(Command::DrainNode { node: "n1".into(), drain });
+        } else {
+            leader.end(first, if cause == "loss" { EndReason::NodeLost } else { EndReason::Preempted });
+        }
+        leader.cluster.advance_all();
+
+        for attempt in leader.attempts_of(run) {
+            assert!(!leader.cluster.is_stoppable(attempt) && leader.pass(9).is_empty(), "{cause}");
+            assert!(attempt == first || leader.wait_reason(run).contains("restarts together"), "{cause}");
+            leader.end(attempt, EndReason::FailedSignal(15));
+        }
+        assert_eq!(leader.pass(9).len(), 4, "{cause}");
+    }
+}
+
+#[test]
+fn members_share_one_retry_limit() {
+    let mut leader = TestLeader::with(&["9"], &["a"]);
+    let mut task = gang(tasks(3, "1"));
+    task.retry.max_attempts = 2;
+    let run = leader.start("a", task);
+
+    leader.end(leader.attempts_of(run)[0], EndReason::FailedExit(1));
+    leader.settle();
+    assert_eq!(leader.running(["a"]), [0]);
+    leader.cluster.sleep(Millis::from_secs(3600));
+    leader.apply(Command::Advance);
+    assert_eq!(leader.pass(9).len(), 3);
+
+    for attempt in leader.attempts_of(run).into_iter().rev() {
+        leader.end(attempt, EndReason::FailedExit(1));
+    }
+    assert_eq!(leader.cluster.result_of(run), Some(EndReason::FailedExit(1)));
+}
+
+#[test]
+fn a_requeued_gang_times_out_only_if_it_has_a_gang_timeout() {
+    for timeout in [None, Some(Millis::from_secs(60))] {
+        let mut leader = TestLeader::with(&["2"], &["a", "b guarantee=1"]);
+        let mut task = gang(tasks(2, "1"));
+        task.placement.gang_timeout = timeout;
+        let run = leader.start("a", task);
+        leader.submit("b", tasks(1, "1"));
+        leader.settle();
+
+        leader.cluster.sleep(Millis::from_secs(7200));
+        leader.apply(Command::Advance);
+        assert_eq!(leader.cluster.result_of(run).is_some(), timeout.is_some());
+    }
+}
+
+#[test]
+fn a_restarting_gang_can_be_cancelled() {
+    let mut leader = TestLeader::with(&["4"], &["a"]);
+    let run = leader.start("a", gang(tasks(3, "1")));
+    leader.end(leader.attempts_of(run)[0], EndReason::NodeLost);
+    leader.apply(Command::CancelRun { run: leader.state().run(run).id, skip_finally: false });
+    leader.settle();
+    assert!(matches!(leader.cluster.result_of(run), Some(EndReason::Cancelled(_))));
+}

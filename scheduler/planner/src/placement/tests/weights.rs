@@ -1,0 +1,82 @@
+//! Weights hold over time, and count only the usage that others could have had.
+
+use berth_types::job_spec::Constraint;
+
+use super::*;
+
+#[test]
+fn many_short_tasks_in_the_past_do_not_delay_a_tenant() {
+    let mut leader = TestLeader::with(&["1"], &["old", "new"]);
+    let past = leader.submit("old", tasks(30, "1"));
+    leader.run_for(30, Millis(10), [(past, 1)]);
+    let flood = leader.submit("new", tasks(100, "1"));
+    leader.settle();
+    leader.submit("old", tasks(1, "1"));
+    leader.run_for(1, SECOND, [(flood, 1)]);
+    assert_eq!(leader.running(["old", "new"]), [1, 0]);
+}
+
+#[test]
+fn time_is_divided_by_weight_when_capacity_cannot_be() {
+    for (nodes, weight, cpus, durations, percent) in [
+        (&["4"][..], 9, [4, 4], [1, 10], 90),
+        (&["4"], 1, [4, 4], [1, 10], 50),
+        (&["4"], 1, [3, 4], [10, 1], 50),
+        (&["4", "4"], 9, [4, 4], [3, 10], 90),
+        (&["4"], 9, [1, 4], [5, 5], 90),
+        (&["4"], 1, [1, 4], [3, 10], 50),
+    ] {
+        let tenants = [&format!("p weight={weight}"), "a parent=p", "b"];
+        let mut leader = TestLeader::with(nodes, &tenants);
+        let a = leader.submit("a", tasks(999, &cpus[0].to_string()));
+        let b = leader.submit("b", tasks(999, &cpus[1].to_string()));
+        let [a, b] = leader.run_for(200, Millis(300), [(a, durations[0]), (b, durations[1])]);
+        let found = 100 * a * cpus[0] / (a * cpus[0] + b * cpus[1]);
+        assert!(found.abs_diff(percent) <= 5, "{nodes:?} {weight} {cpus:?}: {found}%");
+    }
+}
+
+#[test]
+fn the_drf_example_holds_while_tasks_turn_over() {
+    let mut leader = TestLeader::with(&["9/18"], &["a", "b"]);
+    let a = leader.submit("a", tasks(999, "1/4"));
+    let b = leader.submit("b", tasks(999, "3/1"));
+    assert_eq!(leader.run_for(60, SECOND, [(a, 3), (b, 7)]), [3 * 60, 2 * 60]);
+}
+
+#[test]
+fn a_dedicated_node_does_not_count_in_the_shared_pool() {
+    for (is_bound, shared_cpus) in [(true, "1"), (true, "4"), (false, "1"), (false, "4")] {
+        let mut leader = TestLeader::with(&[shared_cpus], &["a", "b"]);
+        let mut node = test_node("own");
+        node.facts.capacity = amounts("16");
+        node.facts.tenants.extend(is_bound.then(|| "a".to_owned()));
+        leader.node(node);
+
+        let on = |node: &str, request| TaskSpec {
+            constraints: vec![Constraint::parse(&format!("name == {node}")).unwrap()],
+            ..tasks(999, request)
+        };
+        let dedicated = leader.submit("a", on("own", "8"));
+        let a = leader.submit("a", on("n0", "1"));
+        let b = leader.submit("b", if is_bound { tasks(999, "1") } else { on("n0", "1") });
+        let [_, a, b] = leader.run_for(40, SECOND, [(dedicated, 7), (a, 2), (b, 2)]);
+        assert!(a.abs_diff(b) * 5 <= a + b, "{is_bound} {shared_cpus}: {a} and {b}");
+    }
+}
+
+#[test]
+fn old_usage_is_forgotten() {
+    for (hours, running) in [(0, [0, 1]), (72, [1, 0])] {
+        let mut leader = TestLeader::with(&["1"], &["a", "b"]);
+        let a = leader.submit("a", tasks(1, "1"));
+        let b = leader.submit("b", tasks(1, "1"));
+        leader.run_for(11, SECOND, [(a, 10), (b, 1)]);
+        leader.cluster.sleep(Millis(hours * HOUR.0));
+
+        let b = leader.submit("b", tasks(9, "1"));
+        leader.submit("a", tasks(9, "1"));
+        leader.run_for(1, SECOND, [(b, 1)]);
+        assert_eq!(leader.running(["a", "b"]), running);
+    }
+}

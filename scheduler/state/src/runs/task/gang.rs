@@ -1,0 +1,101 @@
+//! Gangs restart as a unit, and can time out while they wait for capacity (`docs/adr/0172`).
+
+use berth_types::id::{AttemptHandle, StepHandle};
+use berth_types::model::{Step, TaskState, Timer};
+use berth_types::reason::EndReason;
+
+use super::{may_stop, stop_attempt};
+use crate::State;
+use crate::runs::run::stop::stop_reason;
+use crate::runs::run::sweep_step;
+use crate::runs::tables;
+use crate::store::Change;
+
+impl State {
+    /// Returns the attempts that stop if this one is preempted: those of its gang, or only itself.
+    pub fn stopped_together(&self, attempt: AttemptHandle) -> Vec<AttemptHandle> {
+        let step = self.step_of_attempt(attempt);
+        if self.task_spec(step).placement.gang { self.stoppable_attempts(step) } else { vec![attempt] }
+    }
+
+    fn stoppable_attempts(&self, step: &Step) -> Vec<AttemptHandle> {
+        let tasks = self.index.open_tasks_of(step).map(|task| self.task(task));
+        let live = tasks.filter(|task| task.state == TaskState::Live).map(|task| task.latest);
+        live.filter(|attempt| !self.index.stopping().contains(attempt)).collect()
+    }
+}
+
+/// If the step is a gang, stops its attempts, because one of its live tasks has to run again.
+pub(super) fn restart_gang(cx: &mut Change<'_>, handle: StepHandle) {
+    let step = cx.state.step(handle);
+    if !cx.state.task_spec(step).placement.gang || step.restarting || stop_reason(cx, step).is_some() {
+        return;
+    }
+
+    tables::steps::update(cx.state, handle, |step| step.restarting = true);
+    cx.state.index.requeue(&cx.state.tables, handle);
+    stop_gang(cx, handle);
+}
+
+/// Stops the attempts of a restarting gang. A timer resumes the work that exceeds the log entry's budget.
+pub(crate) fn stop_gang(cx: &mut Change<'_>, handle: StepHandle) {
+    let Some(step) = cx.state.tables.steps().get(handle).filter(|step| step.restarting) else { return };
+    for attempt in cx.state.stoppable_attempts(step) {
+        // The attempt that caused the restart may have ended already.
+        if !may_stop(cx, attempt) {
+            continue;
+        }
+        if !cx.try_spend() {
+            return cx.arm(cx.now, Timer::StopGang(handle));
+        }
+        stop_attempt(cx, attempt, EndReason::Preempted);
+    }
+}
+
+/// Makes a restarting gang placeable once all of its unfinished tasks are ready.
+pub(super) fn finish_restart(cx: &mut Change<'_>, handle: StepHandle) {
+    let step = cx.state.step(handle);
+    if step.restarting && step.live == 0 && step.backoff == 0 {
+        tables::steps::update(cx.state, handle, |step| step.restarting = false);
+        arm_gang_timeout(cx, handle);
+    }
+}
+
+/// Counts the failures of all tasks of a gang, including the one that is being recorded. They share one retry limit,
+/// because each failure restarts them all.
+pub(super) fn count_failures(state: &State, step: &Step) -> u32 {
+    // The gang can never be complete again.
+    if step.failed > 0 {
+        return u32::MAX;
+    }
+
+    let tasks = state.index.open_tasks_of(step).map(|task| state.task(task));
+    let counted: u32 = tasks.map(|task| task.attempts - task.uncounted).sum();
+    counted.saturating_sub(step.live) + 1
+}
+
+/// Arms the gang timeout for a step that starts waiting, if it is a gang.
+pub(in crate::runs) fn arm_gang_timeout(cx: &mut Change<'_>, step: StepHandle) {
+    if let Some(timeout) = cx.state.task_spec(cx.state.step(step)).placement.gang_timeout {
+        cx.arm(cx.now + timeout, gang_timer(cx, step));
+    }
+}
+
+pub(crate) fn check_gang_timeout(cx: &mut Change<'_>, handle: StepHandle, timer: Timer) {
+    if cx.state.queue_key(handle).is_none() || timer != gang_timer(cx, handle) {
+        return;
+    }
+    let reason = "cannot place all tasks of the gang within `gang_timeout`";
+    if !sweep_step(cx, handle, &EndReason::StartFailed(reason.into())) {
+        cx.arm(cx.now, timer);
+    }
+}
+
+fn gang_timer(cx: &Change<'_>, handle: StepHandle) -> Timer {
+    let step = cx.state.step(handle);
+    Timer::GangTimeout {
+        step: handle,
+        attempts: step.attempts,
+        retried: cx.state.run(step.run).times_retried(),
+    }
+}
