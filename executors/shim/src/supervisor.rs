@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -345,10 +345,17 @@ impl<'a> Supervisor<'a> {
         }
     }
 
+    /// Returns the channel on which the init has yet to report the end of the task.
+    fn report_channel(&self) -> Option<BorrowedFd<'_>> {
+        if !self.awaits_report {
+            return None;
+        }
+        Some(self.init.as_ref()?.channel.as_fd())
+    }
+
     /// Reads the init's report on the end of the task, if that has arrived.
     fn read_report(&mut self) {
-        let Some(init) = self.init.as_ref().filter(|_| self.awaits_report) else { return };
-        let channel = init.channel.as_fd();
+        let Some(channel) = self.report_channel() else { return };
         if poll(&mut [PollFd::new(channel, PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(1) {
             self.report = Report::receive(channel);
             self.awaits_report = false;
@@ -381,7 +388,7 @@ impl<'a> Supervisor<'a> {
         fds.push(PollFd::new(self.progress.descriptor(), PollFlags::POLLIN));
         fds.extend(self.control.descriptors().map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
         let pipes = self.outputs.iter().filter_map(|output| output.pipe.as_ref());
-        let report = self.init.as_ref().filter(|_| self.awaits_report).map(|init| init.channel.as_fd());
+        let report = self.report_channel();
         fds.extend(pipes.map(AsFd::as_fd).chain(report).map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
         match poll(&mut fds, timeout) {
             Ok(_) => self.stop_with.is_some() && fds[0].any().unwrap_or(false),

@@ -134,7 +134,7 @@ impl Launcher {
         let mut file = create_spec_file(launch)?;
         file.lock().map_err(Error::LaunchSpec)?;
 
-        let key = SlotKey::of(launch);
+        let mut key = SlotKey::of(launch);
         let idle = self.acquire_slot(launch, key.as_ref());
         let slot = idle.as_ref().map_or(&launch.name, |idle| &idle.name);
         let mut spec = self.prepare(launch, slot, image)?;
@@ -145,10 +145,11 @@ impl Launcher {
 
         spec.may_reuse_slot = key.is_some() && slots::can_reuse_slot(launch, &spec);
         if !spec.may_reuse_slot {
+            key = None;
             spec.preloader = None;
         }
         file.write_all(&spec.encode()).map_err(Error::Write)?;
-        self.spawn(launch, file, key.filter(|_| spec.may_reuse_slot), idle).map_err(Error::Spawn)
+        self.spawn(launch, file, key, idle).map_err(Error::Spawn)
     }
 
     /// Skips the idle slots in which the host's OOM killer has struck, because the next task would be blamed for that.

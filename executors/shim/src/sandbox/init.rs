@@ -81,7 +81,7 @@ impl<'a> Init<'a> {
     fn new(settings: Settings<'a>) -> Result<Init<'a>, Failure> {
         let signals = SignalFd::with_flags(&SigSet::all(), SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
             .map_err(|errno| (Step::Session, errno))?;
-        let message_queues = sys::fsmount(c"mqueue").ok().filter(|_| settings.security.is_some());
+        let message_queues = if settings.security.is_some() { sys::fsmount(c"mqueue").ok() } else { None };
 
         settings.security.map_or(Ok(()), SecurityContext::confine_init)?;
 
@@ -119,10 +119,9 @@ impl<'a> Init<'a> {
     fn start<'r>(&mut self, request: &'r Request, output: [OwnedFd; 2]) -> Result<Task<'r>, Failure> {
         let task =
             |pid, pending_output| Task { request, pid, pending_output, is_stopping: false, exit: None };
-        let Some(command) =
-            request.preloader.as_ref().filter(|_| self.may_preload && self.preloader.is_none())
-        else {
-            return Ok(task(self.fork_or_spawn(request, &output)?, None));
+        let command = match &request.preloader {
+            Some(command) if self.may_preload && self.preloader.is_none() => command,
+            Some(_) | None => return Ok(task(self.fork_or_spawn(request, &output)?, None)),
         };
 
         let (ours, theirs) = sys::message_sockets().map_err(|errno| (Step::Fork, errno))?;

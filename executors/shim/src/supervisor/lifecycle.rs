@@ -75,7 +75,11 @@ fn run_attempts(dir: &Path, channel: Option<BorrowedFd<'_>>) -> io::Result<()> {
     };
     loop {
         shim.serve(spec)?;
-        let Some(channel) = channel.filter(|_| shim.idle.is_some()) else { return Ok(()) };
+        if shim.idle.is_none() {
+ return Ok(());
+}
+
+        let Some(channel) = channel else { return Ok(()) };
         let Some(next) = fork_server::next_attempt(channel) else { return Ok(()) };
         std::env::set_current_dir(next)?;
         spec = read_launch_spec()?;
@@ -182,7 +186,9 @@ impl Shim<'_> {
         }
 
         let (init, spare) = supervisor.finish();
-        self.idle = init.filter(|_| !origin.has_expired()).map(|init| IdleSandbox { init, origin });
+        if !origin.has_expired() {
+self.idle = init.map(|init| IdleSandbox { init, origin });
+}
         self.spare = spare;
         Ok(())
     }
