@@ -148,6 +148,8 @@ impl Launcher {
             key = None;
             spec.preloader = None;
         }
+        spec.warning = python::preload_warning(launch, &spec);
+
         file.write_all(&spec.encode()).map_err(Error::Write)?;
         self.spawn(launch, file, key, idle).map_err(Error::Spawn)
     }

@@ -20,7 +20,7 @@ use berth_types::job_spec::upload::UPLOAD_DIR;
 use berth_types::job_spec::{Python, PythonEntry};
 use serde::Serialize;
 
-use crate::executor::Launch;
+use crate::executor::{Launch, Program};
 
 pub(super) const INTERPRETER: &str = "python3";
 const BUILDER: &str = include_str!("python/build.py");
@@ -377,6 +377,23 @@ fn preloader_arguments(python: &Python, interpreter: &str, work_dir: &Path) -> O
     };
     let start = [interpreter, "-u", "-c", PRELOADER, &script_dir].map(str::to_owned);
     Some(start.into_iter().chain(python.preload.iter().cloned()).collect())
+}
+
+/// Returns a warning if a task has asked for `preload`, but will not be forked.
+pub(super) fn preload_warning(launch: &Launch, spec: &LaunchSpec) -> Option<String> {
+    let Program::Python { python, .. } = &launch.params.program else { return None };
+
+    // The SDK lists these packages without being asked, as `preload.py` also assumes.
+    let is_default = |module: &String| matches!(module.split('.').next(), Some("berth" | "numpy" | "pandas" | "pyarrow"));
+    if spec.preloader.is_some() || python.preload.iter().all(is_default) {
+        return None;
+    }
+
+    Some(
+        "`preload` has no effect on this task, because it cannot follow another one in a sandbox; that excludes \
+         volumes, devices, downloads, cloud connections and `security` settings"
+            .to_owned(),
+    )
 }
 
 fn find_program(name: &str, dirs: impl Iterator<Item = PathBuf>) -> Option<PathBuf> {

@@ -244,6 +244,8 @@ fn task_that_cannot_be_forked_gets_an_interpreter() {
     let mut launch = fixture.command(&[]);
     launch.params.program = python("pass", &["json"], &[]);
     assert_eq!(fixture.start().run_to_completion(&launch).reason, EndReason::Succeeded);
+    let stderr = String::from_utf8(fixture.read_log(&launch, Stream::Stderr)).unwrap();
+    assert!(stderr.contains("`preload` has no effect"), "{stderr}");
 
     // The user has not asked for this module.
     let Some(mut node) = Node::new("") else { return };

@@ -82,6 +82,8 @@ pub struct LaunchSpec {
     pub slot: String,
     /// If false, the task gets a new sandbox, and ends its slot.
     pub may_reuse_slot: bool,
+    /// A message for the start of the task's log.
+    pub warning: Option<String>,
     /// The task's cgroups, already created and configured. May be empty.
     pub cgroups: CgroupSet,
     /// The CPU time that earlier tasks have used in these cgroups.

@@ -162,6 +162,10 @@ impl Shim<'_> {
 
         let child = task.child.as_raw();
         let mut supervisor = Supervisor::new(spec, task, control, progress, &self.sigchld);
+if let Some(warning) = &spec.warning {
+supervisor.log(&format!("warning: {warning}"));
+}
+
         if !is_reused || !supervisor.exits_within(FAST_PATH_WINDOW) {
             if let Err(error) = supervisor.periodic_check() {
                 // Until the socket is bound, the agent can stop the task only by killing its cgroup.
