@@ -103,6 +103,11 @@ impl Update {
         Update { done, total, unit, note: Some(note), ..Update::default() }
     }
 
+    /// Creates an update that only describes the current activity.
+    pub fn note(note: String) -> Update {
+        Update { note: Some(note), ..Update::default() }
+    }
+
     /// Parses a datagram that contains either JSON lines or sd_notify(3) assignments. All assignments except
     /// `STATUS` are ignored.
     ///
@@ -114,7 +119,7 @@ impl Update {
             return lines.map(Update::from_json).collect();
         }
         let status = lines.filter_map(|line| line.strip_prefix("STATUS="));
-        Ok(status.map(|text| Update { note: Some(text.to_owned()), ..Update::default() }).collect())
+        Ok(status.map(|text| Update::note(text.to_owned())).collect())
     }
 
     fn from_json(line: &str) -> Result<Update, String> {

@@ -19,6 +19,7 @@ use std::{fs, thread};
 use berth_shim::WORK_DIR;
 use berth_shim::launch::secrets::{SecretDir, SecretValues};
 use berth_shim::process::Pidfd;
+use berth_shim::progress::{PROGRESS_FILE, Tracker, Update};
 use berth_shim::record::{FileSource, FileSpec, LaunchSpec, Part};
 use berth_shim::tokens;
 use berth_transfer_spec::connection::{self, Cloud, Settings, uses_node_identity};
@@ -370,16 +371,23 @@ pub(super) fn wait_for_tokens(host: &Arc<Host>, launch: &Launch) -> Option<BoxFu
 
     let host = Arc::clone(host);
     let launch = launch.clone();
-    let wait = async move {
-        for grant in look_up_grants(&host, &launch).await {
-            while matches!(host.identities.token(&grant), Err(Error::Temporary(_))) {
-                sleep(WAIT_INTERVAL).await;
-            }
-        }
-    };
     Some(Box::pin(async move {
-        let _ = timeout(WAIT_TIMEOUT, wait).await;
+        // After the timeout, the launcher reports why there is no token.
+        let _ = timeout(WAIT_TIMEOUT, poll_tokens(&host, &launch)).await;
+        let _ = fs::remove_file(launch.dir.join(PROGRESS_FILE));
     }))
+}
+
+/// Returns when each of a task's tokens is available or has been refused. Until then, its progress shows the cause.
+async fn poll_tokens(host: &Host, launch: &Launch) {
+    let mut progress = Tracker::default();
+    for grant in look_up_grants(host, launch).await {
+        while let Err(Error::Temporary(cause)) = host.identities.token(&grant) {
+            progress.apply(Update::note(format!("waiting for a token of identity `{}`: {cause}", grant.identity)));
+            progress.save(&launch.dir, false);
+            sleep(WAIT_INTERVAL).await;
+        }
+    }
 }
 
 /// Asks the servers which identities a task's connections use. If they refuse, the launcher will report that.

@@ -18,6 +18,7 @@ use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_test_support::require_root;
 use serde_json::json;
 use tokio::net::TcpListener;
+use tokio::sync::Mutex;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
@@ -26,6 +27,7 @@ use crate::harness::waiting::until;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const TOKEN_LIFETIME: Duration = Duration::from_secs(8);
+const COPY_LAKE: &str = "transfer: { from: 's3://lake/raw/', to: '${run.dir}/', allow_empty: true }";
 
 /// A container credentials endpoint that numbers its access keys, and a bucket that records which it sees.
 #[derive(Default)]
@@ -35,6 +37,8 @@ struct Cloud {
     used: AtomicU64,
     /// The bucket throttles all requests until this is set.
     is_open: AtomicBool,
+    /// The credentials endpoint hangs while a test holds this lock.
+    outage: Mutex<()>,
 }
 
 impl Cloud {
@@ -49,6 +53,8 @@ impl Cloud {
 }
 
 async fn credentials(State(cloud): State<Arc<Cloud>>) -> String {
+    drop(cloud.outage.lock().await);
+
     let key = format!("KEY{}", cloud.issued.fetch_add(1, SeqCst) + 1);
     let expiration = (jiff::Timestamp::now() + TOKEN_LIFETIME).to_string();
     json!({ "AccessKeyId": key, "SecretAccessKey": "secret", "Token": "session", "Expiration": expiration })
@@ -72,18 +78,16 @@ fn submit(secure: &SecureServer, tenant: &str, task: &str, flags: &[&str]) -> Re
     secure.local(&[&["job", "run", "copy.yaml"], flags].concat())
 }
 
-#[test]
-fn node_identity_is_lent_to_named_tenants_and_renewed_across_agent_restarts() {
-    with_cluster(0, async |cluster| {
-        let cloud = Arc::new(Cloud::default());
-        let address = cloud.serve().await?;
-        let secure = SecureServer::start(cluster).await?;
-        let identities = format!(
+/// Returns the policy that lends the identity `lake` to the tenant `default`.
+fn lake_identity(address: SocketAddr) -> String {
+        format!(
             "[{{ name = 'lake', tenants = ['default'], kind = 's3', auth = 'container', \
-             authority = 'http://{address}/credentials' }}]"
-        );
-        let policy = [("BERTH_POLICY_IDENTITIES", identities.as_str())];
-        let mut node = secure.node_with("a", &policy).await?;
+         authority = 'http://{address}/credentials' }}]"
+        )
+}
+
+/// Gives the tenants `default` and `other` a connection that uses that identity.
+fn connect_tenants(secure: &SecureServer, address: SocketAddr) -> Result<()> {
         check_output(&secure.local(&["tenant", "apply", "other"])?, 0, &[])?;
         for tenant in ["default", "other"] {
             let flags = format!(
@@ -93,12 +97,52 @@ fn node_identity_is_lent_to_named_tenants_and_renewed_across_agent_restarts() {
                 ["connection", "set", "lake"].into_iter().chain(flags.split(' ')).collect();
             check_output(&secure.local(&arguments)?, 0, &[])?;
         }
-        let task = "transfer: { from: 's3://lake/raw/', to: '${run.dir}/', allow_empty: true }";
-        let refused = submit(&secure, "other", task, &["--wait"])?;
+Ok(())
+}
+
+#[test]
+fn hanging_token_service_delays_only_its_own_tasks() {
+    with_cluster(0, async |cluster| {
+        let cloud = Arc::new(Cloud { is_open: AtomicBool::new(true), ..Cloud::default() });
+        let address = cloud.serve().await?;
+        let outage = cloud.outage.lock().await;
+        let secure = SecureServer::start(cluster).await?;
+        let _node = secure.node_with("a", &[("BERTH_POLICY_IDENTITIES", &lake_identity(address))]).await?;
+        connect_tenants(&secure, address)?;
+
+        // These are more tasks than the node has launchers.
+        let waiting = format!("count: 16, resources: {{ cpu: 10m, memory: 64Mi }}, {}", COPY_LAKE.replace("dir}/", "dir}/${task.index}/"));
+        check_output(&submit(&secure, "default", &waiting, &[])?, 0, &[])?;
+        let shows = async |text: &str| {
+            let shown = secure.local(&["run", "show", "default/copy"])?;
+            anyhow::Ok(String::from_utf8_lossy(&shown.stdout).contains(text))
+        };
+        until("the wait to show", TIMEOUT, async || Ok(shows("waiting for a token").await?.then_some(()))).await?;
+
+        check_output(&submit(&secure, "other", "exec: { command: ['true'] }", &["--wait"])?, 0, &[])?;
+        until("a fetch to fail", TIMEOUT, async || Ok((!shows("has not responded").await?).then_some(()))).await?;
+
+        // Each task has only one attempt.
+        drop(outage);
+        check_output(&secure.local(&["run", "wait", "default/copy"])?, 0, &["succeeded"])
+    });
+}
+
+#[test]
+fn node_identity_is_lent_to_named_tenants_and_renewed_across_agent_restarts() {
+    with_cluster(0, async |cluster| {
+        let cloud = Arc::new(Cloud::default());
+        let address = cloud.serve().await?;
+        let secure = SecureServer::start(cluster).await?;
+        let identities = lake_identity(address);
+        let policy = [("BERTH_POLICY_IDENTITIES", identities.as_str())];
+        let mut node = secure.node_with("a", &policy).await?;
+        connect_tenants(&secure, address)?;
+        let refused = submit(&secure, "other", COPY_LAKE, &["--wait"])?;
         check_output(&refused, 20, &["no identity `lake` for tenant `other`"])?;
         ensure!(cloud.issued.load(SeqCst) == 0, "a token was fetched for another tenant");
 
-        check_output(&submit(&secure, "default", task, &[])?, 0, &[])?;
+        check_output(&submit(&secure, "default", COPY_LAKE, &[])?, 0, &[])?;
         until("a signed request", TIMEOUT, async || Ok((cloud.used.load(SeqCst) > 0).then_some(()))).await?;
         node.kill_agent()?;
         // A fetch that the old agent started may still be running.
