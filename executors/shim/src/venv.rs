@@ -107,7 +107,7 @@ impl BuildSpec {
             run_dir: None,
             preloader: None,
             may_reuse_slot: false,
-warning: None,
+            warning: None,
             files: Vec::new(),
             stop: StopSpec::default(),
             ..task.clone()

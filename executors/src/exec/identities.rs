@@ -383,7 +383,10 @@ async fn poll_tokens(host: &Host, launch: &Launch) {
     let mut progress = Tracker::default();
     for grant in look_up_grants(host, launch).await {
         while let Err(Error::Temporary(cause)) = host.identities.token(&grant) {
-            progress.apply(Update::note(format!("waiting for a token of identity `{}`: {cause}", grant.identity)));
+            progress.apply(Update::note(format!(
+                "waiting for a token of identity `{}`: {cause}",
+                grant.identity
+            )));
             progress.save(&launch.dir, false);
             sleep(WAIT_INTERVAL).await;
         }

@@ -384,7 +384,8 @@ pub(super) fn preload_warning(launch: &Launch, spec: &LaunchSpec) -> Option<Stri
     let Program::Python { python, .. } = &launch.params.program else { return None };
 
     // The SDK lists these packages without being asked, as `preload.py` also assumes.
-    let is_default = |module: &String| matches!(module.split('.').next(), Some("berth" | "numpy" | "pandas" | "pyarrow"));
+    let is_default =
+        |module: &String| matches!(module.split('.').next(), Some("berth" | "numpy" | "pandas" | "pyarrow"));
     if spec.preloader.is_some() || python.preload.iter().all(is_default) {
         return None;
     }

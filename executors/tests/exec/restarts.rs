@@ -71,7 +71,7 @@ fn sample_spec(boot_id: String) -> LaunchSpec {
         preloader: None,
         slot: "n".into(),
         may_reuse_slot: false,
-warning: None,
+        warning: None,
         earlier_cpu_us: 0,
         shim_cgroups: vec![],
         stop_with: None,

@@ -120,9 +120,9 @@ fn task_sees_no_files_of_previous_task() {
 #[test]
 fn task_sees_no_ipc_objects_of_previous_task() {
     if !require(Path::new("/usr/bin/perl").exists(), "Perl") {
-return;
-}
-let Some(mut node) = Node::new() else { return };
+        return;
+    }
+    let Some(mut node) = Node::new() else { return };
     // Each command below creates an IPC object exclusively, so it fails if the object already exists.
     let new = 0o3600;
     let open_queue = if cfg!(target_arch = "x86_64") { 240 } else { 180 };
@@ -156,9 +156,9 @@ fn stop_reaches_task_that_just_started() {
 #[test]
 fn each_task_has_its_own_progress() {
     if !require(Path::new("/usr/bin/perl").exists(), "Perl") {
-return;
-}
-let Some(mut node) = Node::new() else { return };
+        return;
+    }
+    let Some(mut node) = Node::new() else { return };
     let report = |done: u32, times: u32| {
         format!(
             r#"perl -MSocket -e 'socket(S, AF_UNIX, SOCK_DGRAM, 0); send(S, q({{"done": {done}}}), 0, sockaddr_un($ENV{{BERTH_SOCK}})) for 1..{times}'"#

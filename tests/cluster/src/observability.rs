@@ -2,6 +2,7 @@
 
 pub(crate) mod endpoints;
 mod failure_signals;
+mod log_gaps;
 mod monitoring;
 mod search;
 mod spans;

@@ -61,7 +61,7 @@ fn sample_spec() -> LaunchSpec {
         needs_run_dir: true,
         slot: "run.step.0.1".into(),
         may_reuse_slot: true,
-warning: None,
+        warning: None,
         earlier_cpu_us: 7,
         project: Some("/uploads/a/files".into()),
         venv: Some(BuildSpec {

@@ -76,8 +76,8 @@ fn run_attempts(dir: &Path, channel: Option<BorrowedFd<'_>>) -> io::Result<()> {
     loop {
         shim.serve(spec)?;
         if shim.idle.is_none() {
- return Ok(());
-}
+            return Ok(());
+        }
 
         let Some(channel) = channel else { return Ok(()) };
         let Some(next) = fork_server::next_attempt(channel) else { return Ok(()) };
@@ -162,9 +162,9 @@ impl Shim<'_> {
 
         let child = task.child.as_raw();
         let mut supervisor = Supervisor::new(spec, task, control, progress, &self.sigchld);
-if let Some(warning) = &spec.warning {
-supervisor.log(&format!("warning: {warning}"));
-}
+        if let Some(warning) = &spec.warning {
+            supervisor.log(&format!("warning: {warning}"));
+        }
 
         if !is_reused || !supervisor.exits_within(FAST_PATH_WINDOW) {
             if let Err(error) = supervisor.periodic_check() {
@@ -191,8 +191,8 @@ supervisor.log(&format!("warning: {warning}"));
 
         let (init, spare) = supervisor.finish();
         if !origin.has_expired() {
-self.idle = init.map(|init| IdleSandbox { init, origin });
-}
+            self.idle = init.map(|init| IdleSandbox { init, origin });
+        }
         self.spare = spare;
         Ok(())
     }

@@ -159,7 +159,7 @@ impl Launcher {
             preloader: None,
             slot: slot.to_owned(),
             may_reuse_slot: false,
-warning: None,
+            warning: None,
             secrets: None,
             cgroups: CgroupSet::default(),
             earlier_cpu_us: 0,

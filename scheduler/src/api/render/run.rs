@@ -239,14 +239,15 @@ fn log_gap(state: &State, step: &Step) -> Option<String> {
         return None;
     }
 
-    // A container engine does not say how much it has dropped, which then counts as one byte.
+    // A container engine does not say how much it has dropped, which then counts as one byte. A node also counts
+    // the bytes whose upload was in progress, so the amount is an upper bound.
     let amount = match lost >> 20 {
         0 => "a part".to_owned(),
-        mebibytes => format!("about {mebibytes} MiB"),
+        mebibytes => format!("up to {} MiB", mebibytes + 1),
     };
     Some(format!(
-        "lost {amount} of its log, because it wrote more than could be stored in time; print less, or write \
-         to a file"
+        "lost {amount} of its log, because it wrote faster than the output could be stored, or the disk was \
+         full; `berth logs` marks the gaps"
     ))
 }
 

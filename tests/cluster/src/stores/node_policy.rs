@@ -80,24 +80,23 @@ fn submit(secure: &SecureServer, tenant: &str, task: &str, flags: &[&str]) -> Re
 
 /// Returns the policy that lends the identity `lake` to the tenant `default`.
 fn lake_identity(address: SocketAddr) -> String {
-        format!(
-            "[{{ name = 'lake', tenants = ['default'], kind = 's3', auth = 'container', \
+    format!(
+        "[{{ name = 'lake', tenants = ['default'], kind = 's3', auth = 'container', \
          authority = 'http://{address}/credentials' }}]"
-        )
+    )
 }
 
 /// Gives the tenants `default` and `other` a connection that uses that identity.
 fn connect_tenants(secure: &SecureServer, address: SocketAddr) -> Result<()> {
-        check_output(&secure.local(&["tenant", "apply", "other"])?, 0, &[])?;
-        for tenant in ["default", "other"] {
-            let flags = format!(
-                "--kind s3 --auth node --identity lake --endpoint http://{address} --tenant {tenant}"
-            );
-            let arguments: Vec<&str> =
-                ["connection", "set", "lake"].into_iter().chain(flags.split(' ')).collect();
-            check_output(&secure.local(&arguments)?, 0, &[])?;
-        }
-Ok(())
+    check_output(&secure.local(&["tenant", "apply", "other"])?, 0, &[])?;
+    for tenant in ["default", "other"] {
+        let flags =
+            format!("--kind s3 --auth node --identity lake --endpoint http://{address} --tenant {tenant}");
+        let arguments: Vec<&str> =
+            ["connection", "set", "lake"].into_iter().chain(flags.split(' ')).collect();
+        check_output(&secure.local(&arguments)?, 0, &[])?;
+    }
+    Ok(())
 }
 
 #[test]
@@ -111,16 +110,21 @@ fn hanging_token_service_delays_only_its_own_tasks() {
         connect_tenants(&secure, address)?;
 
         // These are more tasks than the node has launchers.
-        let waiting = format!("count: 16, resources: {{ cpu: 10m, memory: 64Mi }}, {}", COPY_LAKE.replace("dir}/", "dir}/${task.index}/"));
+        let waiting = format!(
+            "count: 16, resources: {{ cpu: 10m, memory: 64Mi }}, {}",
+            COPY_LAKE.replace("dir}/", "dir}/${task.index}/")
+        );
         check_output(&submit(&secure, "default", &waiting, &[])?, 0, &[])?;
         let shows = async |text: &str| {
             let shown = secure.local(&["run", "show", "default/copy"])?;
             anyhow::Ok(String::from_utf8_lossy(&shown.stdout).contains(text))
         };
-        until("the wait to show", TIMEOUT, async || Ok(shows("waiting for a token").await?.then_some(()))).await?;
+        until("the wait to show", TIMEOUT, async || Ok(shows("waiting for a token").await?.then_some(())))
+            .await?;
 
         check_output(&submit(&secure, "other", "exec: { command: ['true'] }", &["--wait"])?, 0, &[])?;
-        until("a fetch to fail", TIMEOUT, async || Ok((!shows("has not responded").await?).then_some(()))).await?;
+        until("a fetch to fail", TIMEOUT, async || Ok((!shows("has not responded").await?).then_some(())))
+            .await?;
 
         // Each task has only one attempt.
         drop(outage);

@@ -91,7 +91,7 @@ impl Printer {
             let message = match *bytes {
                 UNKNOWN_GAP => "an unknown amount of output may be missing here".to_owned(),
                 bytes => format!(
-                    "{} of output missing: overwritten by newer lines, or the disk was full",
+                    "{} of output missing: written faster than it could be stored, or the disk was full",
                     units::bytes(bytes)
                 ),
             };
