@@ -26,6 +26,8 @@ pub(super) struct Disconnections {
     /// Set if the last scan found no overdue attempts and there has been no tick or change since, so the next
     /// scan can be skipped.
     settled: bool,
+    /// The end of the extended grace periods at the last scan.
+    grace_extended_until: Timestamp,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -43,7 +45,7 @@ impl Disconnections {
     /// one `lease` from now.
     pub(super) fn new(lease: Millis, state: &State, now: Millis) -> Disconnections {
         let mut disconnections =
-            Disconnections { nodes: BTreeMap::new(), in_maintenance: BTreeMap::new(), settled: false };
+            Disconnections { nodes: BTreeMap::new(), in_maintenance: BTreeMap::new(), settled: false, grace_extended_until: state.tables().header.grace_extended_until };
         for node in state.index().disconnected() {
             disconnections.refresh(state, *node, now + lease);
         }
@@ -116,6 +118,14 @@ impl Disconnections {
         if self.settled {
             return None;
         }
+
+        // The return of some nodes shortens the grace periods of the others.
+        let extended_until = state.tables().header.grace_extended_until;
+        if extended_until < self.grace_extended_until {
+            self.reconcile(state, now.monotonic);
+        }
+        self.grace_extended_until = extended_until;
+
         for (node, disconnection) in &mut self.nodes {
             let in_maintenance = match self.in_maintenance.get(node) {
                 Some(until) => now.monotonic < *until,

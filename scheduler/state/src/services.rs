@@ -145,6 +145,11 @@ impl InstanceStatus {
         self.phase == Phase::Draining
     }
 
+    /// Returns true if the instance is lost, and will be replaced unless its node returns soon.
+    pub fn is_in_grace_period(&self) -> bool {
+        self.phase == Phase::Lost && !self.stranded && self.due.is_none()
+    }
+
     /// Returns true if stopping the instance is a disruption. The members of a cluster may all fail their checks for a moment
     /// while one of them restarts, so they get `replace_after` to recover.
     pub(crate) fn is_working(&self) -> bool {

@@ -24,6 +24,10 @@ pub struct Header {
     pub stop_after_s: u32,
     /// The most recent maintenance window.
     pub maintenance: Option<MaintenanceWindow>,
+    /// Until when lost nodes get a longer grace period, because many became silent together (`docs/adr/0178`).
+    pub grace_extended_until: Timestamp,
+    /// When a node last returned while no other was connected.
+    pub first_node_returned: Timestamp,
     /// The retention of finished runs. `None` until an operator sets it.
     pub retention: Option<Retention>,
     /// The UID range for new runs. `None` until an operator sets it.
@@ -55,6 +59,8 @@ canonical!(Header {
     7: restore,
     20: clock,
     21: ad_hoc_date,
+    25: grace_extended_until,
+    26: first_node_returned,
     36: backups,
     40: data_time,
     45: state_memory,

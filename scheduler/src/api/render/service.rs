@@ -303,6 +303,17 @@ impl<'a> ServiceSnapshot<'a> {
         warnings
     }
 
+    /// Warns if the loss of one node would take down all instances. `restart` is the command that restarts them.
+    fn shared_node_warning(&self, restart: &str) -> Option<String> {
+        let node = node_name(self.state, self.state.needlessly_shared_node(self.job, &self.status)?);
+        let remedy = if self.task.volumes.is_empty() {
+            format!("{restart} spreads them")
+        } else {
+            "their volumes keep them there".to_owned()
+        };
+        Some(format!("all instances run on node {node}, although another node has room; {remedy}"))
+    }
+
     fn warnings(&self) -> Vec<String> {
         let state = self.state;
         let job = self.state.job(self.job);
@@ -319,6 +330,7 @@ impl<'a> ServiceSnapshot<'a> {
             self.status.instances.iter().filter_map(|instance| state.tables().nodes().get(instance.node?));
         warnings.extend(admission::services::unmeasured_memory(self.task, nodes.map(|node| &**node)));
         warnings.extend(self.network_warnings());
+        warnings.extend(self.shared_node_warning(&restart));
         warnings.extend(self.status.blocked.clone());
         warnings.extend(self.unready_leader().map(|leader| {
             format!(
@@ -412,7 +424,7 @@ fn unfinished_instance(state: &State, status: &InstanceStatus) -> v1::ServiceIns
             message.map(|message| format!("health check: {message}"))
         }
         Phase::Backoff => view.last_failure.as_ref().map(|failure| failure.reason.clone()),
-        Phase::Lost => Some("its node is disconnected".to_owned()),
+        Phase::Lost => Some(describe_loss(state, status)),
         Phase::Ready => describe_hold(state, status),
         Phase::Draining => None,
     };
@@ -428,6 +440,17 @@ fn unfinished_instance(state: &State, status: &InstanceStatus) -> v1::ServiceIns
         message: shorten(message.unwrap_or_default()),
         replaced,
         ..view
+    }
+}
+
+/// Explains a lost instance. If only its node's grace period delays its replacement, names the override.
+fn describe_loss(state: &State, status: &InstanceStatus) -> String {
+    match status.node {
+        Some(node) if status.is_in_grace_period() => format!(
+            "its node is disconnected, and is given some time to return; to replace it now, run `berth node drain {}`",
+            node_name(state, node)
+        ),
+        Some(_) | None => "its node is disconnected".to_owned(),
     }
 }
 

@@ -2,6 +2,7 @@
 //! nodes and identities.
 
 pub(super) mod disconnect;
+pub(super) mod grace;
 pub(super) mod identity;
 
 use std::sync::Arc;
@@ -123,6 +124,7 @@ fn add_node(cx: &mut Change<'_>, registration: Registration, capacity: Resources
         recovery: initial_recovery_state(cx),
     };
     tables::nodes::insert(cx.state, handle, Arc::new(node));
+    grace::on_node_connected(cx);
     if is_unhealthy {
         cx.emit(StateEvent::NodeHealthChanged(handle));
     }

@@ -8,6 +8,8 @@ use super::tables;
 use crate::store::{Change, Shift};
 
 pub(crate) fn rewind_cluster(cx: &mut Change<'_>, shift: Shift) {
+    shift.move_deadline(&mut cx.state.tables.header.grace_extended_until);
+    shift.move_event(&mut cx.state.tables.header.first_node_returned);
     tables::nodes::rewrite(cx.state, |node| {
         let node = Arc::make_mut(node);
         if let NodeState::Lost { at } | NodeState::Replaced { at } = &mut node.state {

@@ -13,6 +13,7 @@ use berth_types::model::{
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
+use crate::cluster::GRACE_MAX;
 use crate::{State, hooks};
 
 impl State {
@@ -93,7 +94,7 @@ impl State {
     /// wait until an operator declares the host dead.
     pub fn abandon_after(&self, attempt: &Attempt) -> Option<Millis> {
         match self.on_disconnect(attempt) {
-            OnDisconnect::Replace => Some(Millis(0)),
+            OnDisconnect::Replace => Some(self.replacement_delay(attempt).unwrap_or_default()),
             OnDisconnect::StopAfter(disconnect_timeout) => {
                 let spec = self.task_spec(self.step(self.task(attempt.task).step));
                 // Allow for 0.1% clock drift between hosts.
@@ -105,6 +106,17 @@ impl State {
             }
             OnDisconnect::KeepRunning => None,
         }
+    }
+
+    /// Returns the length of the grace period of an attempt's node, unless the task has asked to be replaced at once.
+    fn replacement_delay(&self, attempt: &Attempt) -> Option<Millis> {
+        let spec = self.task_spec(self.step(self.task(attempt.task).step));
+        if spec.on_disconnect.is_some() {
+            return None;
+        }
+
+        let node = self.tables.nodes().get(attempt.node)?;
+        Some(self.grace_end(node)?.since(node.disconnected_since()?).min(GRACE_MAX))
     }
 
     /// Returns a job's tenant, or `None` if the job no longer exists.

@@ -2,6 +2,7 @@
 
 use berth_types::id::{NodeHandle, StepHandle};
 
+use super::placement::has_room;
 use super::{successor, tables};
 use crate::store::Change;
 
@@ -12,13 +13,8 @@ pub(crate) fn keep_capacity(cx: &mut Change<'_>, handle: StepHandle, node: NodeH
     let Some(record) = cx.state.tables.nodes().get(node) else {
         return;
     };
-    let mut used = cx.state.index.used_on(node).clone();
-    let mut reads = 0;
-    for keeper in cx.state.keepers_on(node) {
-        used.add(cx.state.request_of(keeper));
-        reads += 1;
-    }
-    let fits = used.first_over(cx.state.request_of(step), &record.capacity).is_none();
+    let reads = cx.state.keepers_on(node).count();
+    let fits = has_room(cx.state, step, node);
     // Nothing competes for a cordoned node, and only kept capacity leads back to it.
     let is_cordoned = record.drain.is_some() && !record.is_draining();
     if !step.is_ended() && (is_cordoned || (fits && record.unschedulable_reason().is_none())) {

@@ -3,6 +3,7 @@
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, StepHandle};
 use berth_types::model::Step;
 
+use super::ServiceStatus;
 use crate::State;
 
 /// Returns true if a service's current spec could run on a node if the node were empty and schedulable.
@@ -14,6 +15,15 @@ pub(super) fn is_eligible_node(state: &State, job: JobHandle, node: NodeHandle) 
         && node.facts.executors.contains_key(&class.executor)
         && class.unmet_by(node).is_none()
         && class.resources.fits_into(&node.capacity)
+}
+
+/// Returns true if a task of a step fits into the capacity that is neither used nor kept on a node.
+pub(super) fn has_room(state: &State, step: &Step, node: NodeHandle) -> bool {
+    let mut used = state.index.used_on(node).clone();
+    for keeper in state.keepers_on(node) {
+        used.add(state.request_of(keeper));
+    }
+    used.first_over(state.request_of(step), &state.node(node).capacity).is_none()
 }
 
 impl State {
@@ -40,6 +50,24 @@ impl State {
         };
         self.task_spec(step).one_per_node
             && self.index.attempts_on(node).any(|attempt| conflicts(self.step_of_attempt(attempt)))
+    }
+
+    /// Returns the node that runs all instances of a settled service, if there are several and another node has room for one.
+    pub fn needlessly_shared_node(&self, job: JobHandle, status: &ServiceStatus) -> Option<NodeHandle> {
+        let (first, others) = status.instances.split_first()?;
+        let shared = first.node?;
+        if !status.settled || others.is_empty() || others.iter().any(|other| other.node != first.node) {
+            return None;
+        }
+
+        let step = self.step(self.run(first.run).first_step);
+        let has_alternative = self.tables.nodes().iter().any(|(handle, node)| {
+            handle != shared
+                && node.unschedulable_reason().is_none()
+                && is_eligible_node(self, job, handle)
+                && has_room(self, step, handle)
+        });
+        has_alternative.then_some(shared)
     }
 
     /// Returns the nodes on which a step keeps capacity, one per task.

@@ -16,7 +16,7 @@ use super::placement::is_eligible_node;
 use super::{
     BACKOFF_RESET, CRASHES_MAX, InstanceStatus, Phase, crashes, current_release, has_same_task,
     health_deadline, instances_in, is_per_node, is_singleton, observed_since, predecessor, runs_of_index,
-    task_of_instance,
+    successor, task_of_instance,
 };
 use crate::State;
 use crate::cluster::Quota;
@@ -440,7 +440,7 @@ impl Surveyor<'_> {
         let state = self.state;
         self.expire_at(self.now + POLL);
         // If no node is connected, the servers are the ones that are cut off, and more quota would not help.
-        state.index.disconnected().len() < state.tables.nodes().len()
+        state.connected_nodes() > 0
             && Quota::of(state, state.job(self.job).tenant)
                 .excess(state.claim_of(state.step(run.first_step)), 1)
                 .is_some()
@@ -453,7 +453,8 @@ impl Surveyor<'_> {
         match status.phase {
             Phase::Draining => return None,
             Phase::Lost => {
-                return (status.may_abandon && !self.in_maintenance()).then_some(ReplaceCause::NodeLost);
+                let is_due = status.may_abandon && !self.in_maintenance() && !self.expects_return(status);
+return is_due.then_some(ReplaceCause::NodeLost);
             }
             // The replacement would get the older spec from the backup.
             _ if record.unknown_spec && !slot.is_updated => {
@@ -480,6 +481,22 @@ impl Surveyor<'_> {
             (ReplaceCause::Age, record.proven && self.policy.recycle.age.is_some_and(is_old)),
         ];
         causes.into_iter().find_map(|(cause, applies)| applies.then_some(cause)).or(record.restart)
+    }
+
+    /// Returns true if it is too early to replace a lost instance, because its node may be about to return.
+    fn expects_return(&self, lost: &InstanceStatus) -> bool {
+        let state = self.state;
+        let Some(grace_end) = lost.node.and_then(|node| state.grace_end(state.node(node))) else {
+            return false;
+        };
+        // A replacement that has begun continues.
+        if successor(state, lost.run).is_some() {
+            return false;
+        }
+
+        // The answer depends on other nodes, whose changes do not wake the service.
+        self.expire_at(self.now + POLL);
+        state.connected_nodes() == 0 || !self.has_passed(grace_end)
     }
 
     /// Returns true if an instance is due for `recycle.age`. When the leader is, so are those more than half as old,

@@ -8,6 +8,7 @@ mod kv;
 mod leader;
 mod maintenance;
 mod random;
+mod silence;
 mod updates;
 mod volumes;
 

@@ -564,6 +564,8 @@ fn a_header() -> Header {
         next,
         stop_after_s: 600,
         maintenance,
+        grace_extended_until: Timestamp(8),
+        first_node_returned: Timestamp(9),
         retention: None,
         user_ids: None,
         auth_required: false,

@@ -127,7 +127,7 @@ fn outage_of_servers_and_agents_loses_no_request() {
 }
 
 #[test]
-fn partitioned_node_gets_no_traffic_and_its_instance_is_replaced() {
+fn partitioned_node_gets_no_traffic_and_keeps_its_instance_for_a_while() {
     with_tenant(Lease::exclusive, async |tenant| {
         let hosts = &tenant.site.hosts;
         tenant.deploy("v1", &json!({}))?;
@@ -140,6 +140,11 @@ fn partitioned_node_gets_no_traffic_and_its_instance_is_replaced() {
         eventually("a lost node", || Ok(tenant.json("node show c")?["state"] == "lost")).await?;
         // A request that was sent to the node would fail or hang.
         let load = Load::start(tenant, "a").await?;
+        load.wait_for_responses().await?;
+        ensure!(tenant.events()?.of("start").len() == 3, "a short silence has started a replacement");
+        ensure!(tenant.status()?["instances"].to_string().contains("berth node drain c"));
+
+        tenant.berth("node drain c")?;
         eventually("a replacement", || {
             let elsewhere = tenant.events()?.live().iter().filter(|start| start.node != "c").count();
             Ok(elsewhere == 3 && tenant.status()?["ready"] == 3)
@@ -147,6 +152,7 @@ fn partitioned_node_gets_no_traffic_and_its_instance_is_replaced() {
         .await?;
         load.finish().await?;
         hosts.network.heal(hosts.host_of("c")?)?;
+        tenant.berth("node undrain c")?;
         tenant.settle(3).await
     });
 }

@@ -20,6 +20,9 @@ const CAPACITY_WAIT: Millis = Millis::from_secs(60);
 /// How long a successor must wait for a node before other replacements may begin.
 const PLACEMENT_WAIT: Millis = Millis::from_secs(10);
 
+/// A node may be lost for this long without any of its instances being replaced.
+const SHORT_SILENCE: Millis = Millis::from_secs(30);
+
 #[derive(Debug, Default)]
 pub(crate) struct Services {
     observed: BTreeMap<JobHandle, Observed>,
@@ -77,6 +80,7 @@ impl Services {
             let observed = self.observed.entry(service.job).or_default();
             let result = service
                 .check_indexes()
+                .and_then(|()| observed.check_silences(&service))
                 .and_then(|()| observed.check_replacements(&service, counts))
                 .and_then(|()| observed.check_stops(&service, counts));
             result.map_err(|message| {
@@ -205,6 +209,22 @@ fn observe(state: &State, run: RunHandle) -> Instance {
 }
 
 impl Observed {
+    /// No replacement begins for an instance whose node has only just been lost, unless that node is being drained.
+    fn check_silences(&self, service: &Snapshot<'_>) -> Result<(), String> {
+        let state = service.state;
+        for (index, runs) in &service.indexes {
+            let [old, new] = &runs[..] else { continue };
+            let Some((_, node)) = old.live else { continue };
+            let NodeState::Lost { at } = state.node(node).state else { continue };
+
+            let has_begun = !old.is_stopping && self.runs.contains_key(&old.run) && !self.runs.contains_key(&new.run);
+            if has_begun && state.time() < at + SHORT_SILENCE && !state.node(node).is_draining() {
+                return Err(format!("index {index} is replaced after a short silence"));
+            }
+        }
+        Ok(())
+    }
+
     /// At most `max_parallel` ready instances are being replaced. A replacement lasts until the old run has finished
     /// and the new one has been ready for `min_healthy`, or until the new one is given up. It does not count once it has
     /// waited for a node that is out of service. If the new run fails after `min_healthy`, Berth has not caused that outage.

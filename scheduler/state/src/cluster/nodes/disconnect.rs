@@ -1,7 +1,7 @@
 //! Disconnected nodes and their attempts: lease expiry, disconnect timeouts and maintenance windows.
 //!
 //! ```text
-//!   lease expires ──> Lost ──┬─ `replace`: abandoned immediately
+//!   lease expires ──> Lost ──┬─ `replace`: abandoned immediately or, where it is the default, after a grace period
 //!                            ├─ `stop_after`: abandoned once the agent must have stopped them (`GiveUp`)
 //!                            └─ `keep_running`: live until the node reconnects or is declared dead
 //! ```
@@ -19,6 +19,7 @@ use berth_types::model::{MaintenanceWindow, NodeState, Timer};
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
+use super::grace;
 use crate::cluster::resources::release_resources;
 use crate::cluster::tables;
 use crate::hooks;
@@ -113,6 +114,12 @@ pub(in crate::cluster) fn set_node_state(cx: &mut Change<'_>, handle: NodeHandle
     tables::nodes::update(cx.state, handle, |node| Arc::make_mut(node).state = next);
     if node.state == NodeState::Ready && next != NodeState::Ready {
         cx.emit(StateEvent::NodeLost(handle));
+    }
+
+    if matches!(next, NodeState::Lost { .. }) {
+        grace::on_node_lost(cx);
+    } else if next == NodeState::Ready && node.state != NodeState::Ready {
+        grace::on_node_connected(cx);
     }
 }
 

@@ -90,19 +90,6 @@ fn briefly_failed_checks_do_not_let_an_update_stop_every_instance() {
 }
 
 #[test]
-fn lost_instances_are_replaced_at_once() {
-    let mut world = World::new(3, web("v1", 3));
-    world.partition(0);
-    world.partition(1);
-    assert_eq!((world.status().ready, world.attempts().len()), (1, 3));
-    world.run_for(0);
-    assert_eq!(world.phases(), [Phase::Ready; 3]);
-    world.cluster.node("n0");
-    world.run_for(600);
-    assert_eq!(world.nodes(), [2; 3]);
-}
-
-#[test]
 fn a_lost_instance_yields_its_quota_unless_all_nodes_are_lost() {
     let mut world = World::new(2, web("v1", 2));
     Fixture(&mut world.cluster.state.tables)

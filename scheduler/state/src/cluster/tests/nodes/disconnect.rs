@@ -5,7 +5,9 @@ use berth_types::command::{AttemptUpdate, Command, Registration};
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{AttemptHandle, JournalId, NodeHandle, RunHandle};
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{OnDisconnect, TaskSpec};
+use berth_types::job_spec::{
+    Condition, ConditionKind, ExecutorKind, OnDisconnect, ProgramSpec, TaskSpec, Wait,
+};
 use berth_types::model::{NodeState, TaskState};
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
@@ -87,6 +89,30 @@ fn replace_reschedules_on_lease_expiry_and_keep_running_on_death() {
     assert_eq!(cluster.execute(dead), Reply::Done);
     assert!(cluster.state.tables().nodes().get(lost).is_none());
     assert!(cluster.place(cluster.task(run, 0, 0), other).is_some());
+}
+
+#[test]
+fn a_task_that_is_replaced_by_default_waits_for_the_grace_period() {
+    for (silent, grace) in [(1, 40 * SECOND), (2, 300 * SECOND)] {
+        let subject = Template::literal("/in/_SUCCESS");
+        let condition = Condition { kind: ConditionKind::Exists, subject, settings: Vec::new() };
+        let wait = TaskSpec { program: ProgramSpec::Wait(Wait::until(vec![condition])), ..with(None) };
+        let mut cluster = Cluster::new();
+        let nodes = [cluster.node("n1"), cluster.node("n2")];
+        let mut node = test_node("n1");
+        let executor = node.facts.executors[&ExecutorKind::Fake].clone();
+        node.facts.executors.insert(ExecutorKind::Transfer, executor);
+        cluster.execute(Command::RegisterNode(node));
+
+        let run = cluster.run(test_job("j", vec![wait]));
+        let attempt = cluster.place(cluster.task(run, 0, 0), nodes[0]).unwrap();
+        nodes[..silent].iter().for_each(|node| cluster.lose(*node));
+
+        cluster.abandon(nodes[0], grace - 1);
+        assert!(cluster.state.attempt(attempt).is_live());
+        cluster.abandon(nodes[0], grace);
+        assert!(!cluster.state.attempt(attempt).is_live());
+    }
 }
 
 #[test]

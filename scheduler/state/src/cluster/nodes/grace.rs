@@ -1,0 +1,79 @@
+//! The grace period of a lost node, during which even the work that may run twice is not replaced (`docs/adr/0178`).
+
+use berth_types::model::{Node, NodeState};
+use berth_types::time::{Millis, Timestamp};
+
+use crate::State;
+use crate::store::Change;
+
+/// The usual grace period. It covers an absence of 30 seconds, and the time that the agent then takes to reconnect.
+const GRACE: Millis = Millis::from_secs(40);
+/// The grace period while many nodes are silent, which points to the network or the servers rather than to the nodes.
+pub(crate) const GRACE_MAX: Millis = Millis::from_secs(300);
+
+impl State {
+    /// Returns the end of a node's grace period, or `None` if it has none. The end moves as other nodes leave and return.
+    pub(crate) fn grace_end(&self, node: &Node) -> Option<Timestamp> {
+        let since = self.silent_since(node)?;
+        Some(self.tables.header.grace_extended_until.clamp(since + GRACE, since + GRACE_MAX))
+    }
+
+    pub(crate) fn connected_nodes(&self) -> usize {
+        self.tables.nodes().len() - self.index.disconnected().len()
+    }
+
+    /// Returns the start of a node's grace period.
+    fn silent_since(&self, node: &Node) -> Option<Timestamp> {
+        // The work on a draining node has to move even if the node returns.
+        if node.is_draining() {
+            return None;
+        }
+
+        let NodeState::Lost { at } = node.state else { return None };
+        Some(at.max(self.tables.header.first_node_returned))
+    }
+}
+
+/// Extends the grace periods if the node that has just been lost is one of many.
+pub(super) fn on_node_lost(cx: &mut Change<'_>) {
+    if are_many_silent(cx) {
+        cx.state.tables.header.grace_extended_until = cx.now + GRACE_MAX;
+    }
+}
+
+/// Adjusts the other nodes' grace periods after a new or lost node has connected.
+pub(super) fn on_node_connected(cx: &mut Change<'_>) {
+    if cx.state.index.disconnected().is_empty() {
+ cx.state.tables.header.grace_extended_until = Timestamp(0);
+cx.state.tables.header.first_node_returned = Timestamp(0);
+ return;
+ }
+
+    // If the servers were cut off from all nodes, the first one to return must not receive the work of all others.
+    // Periods that have started again run to their end, or a lone node that flaps would extend them forever.
+    let may_start_again = cx.state.tables.header.first_node_returned + GRACE_MAX + GRACE <= cx.now;
+    if cx.state.connected_nodes() == 1 && may_start_again {
+        cx.state.tables.header.first_node_returned = cx.now;
+        cx.state.tables.header.grace_extended_until = cx.now + GRACE_MAX;
+    }
+
+    // Once most nodes are back, the rest have the usual time to follow.
+    let usual_end = cx.now + GRACE;
+    if cx.state.tables.header.grace_extended_until > usual_end && !are_many_silent(cx) {
+        cx.state.tables.header.grace_extended_until = usual_end;
+    }
+}
+
+/// Returns true if several nodes, and at least as many as are connected, have recently become silent. Those that have
+/// been gone for long say nothing about the network.
+fn are_many_silent(cx: &Change<'_>) -> bool {
+    let state = &*cx.state;
+    let many = state.connected_nodes().max(2);
+    let disconnected = state.index.disconnected();
+    if disconnected.len() < many {
+        return false;
+    }
+
+    let silences = disconnected.iter().filter_map(|node| state.silent_since(state.node(*node)));
+    silences.filter(|since| *since + GRACE_MAX > cx.now).take(many).count() == many
+}
