@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use berth_proto::bearer::{Bearer, KnownEpoch};
 use tonic::service::interceptor::InterceptedService;
@@ -14,16 +13,16 @@ pub use list::{save_servers, saved_servers};
 
 mod list;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// File in the data directory that stores the signed cluster epoch.
 pub(crate) const EPOCH_FILE: &str = "epoch";
 
 /// A channel that attaches the signed cluster epoch to every RPC.
 pub(crate) type ServerChannel = InterceptedService<Channel, Bearer>;
 
+/// Returns an endpoint without timeouts, which are up to the caller.
 pub(crate) fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
     let uri = if is_local(address) { address.to_owned() } else { format!("http://{address}") };
-    Ok(Endpoint::from_shared(uri)?.connect_timeout(CONNECT_TIMEOUT))
+    Endpoint::from_shared(uri)
 }
 
 pub(crate) fn is_local(address: &str) -> bool {

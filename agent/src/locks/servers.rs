@@ -169,7 +169,7 @@ impl Pool {
 
     fn new_client(&self, address: &str) -> Option<Client> {
         let (dialer, bearer) = self.credentials.clone()?;
-        let endpoint = endpoint(address).ok()?.keep_alive_while_idle(true);
+        let endpoint = endpoint(address).ok()?.connect_timeout(CALL_TIMEOUT).keep_alive_while_idle(true);
         let endpoint = endpoint.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE);
         let channel = if is_local(address) {
             endpoint.connect_lazy()

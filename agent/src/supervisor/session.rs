@@ -12,12 +12,17 @@ use crate::clock::BootTime;
 use crate::protocol::{Desired, Rejection, ServerAddress};
 use dialing::ServerSelector;
 use election::Election;
+use timeouts::Timeouts;
 
 pub mod dialing;
 pub mod election;
+mod timeouts;
 
+/// The initial timeouts; see [`Timeouts`].
 const CONNECT_TIMEOUT: Millis = Millis(2_000);
 const HANDSHAKE_TIMEOUT: Millis = Millis(5_000);
+/// The agents of a failed leader spread their first connections over this time, which is shorter than an election.
+const RECONNECT_JITTER: Millis = Millis(250);
 /// Maximum backoff after a rejection that requires operator action.
 const REJECTED_BACKOFF_MAX: Millis = Millis(30_000);
 /// Maximum backoff after a failed connection. It is shorter than any lease, so that after a total server
@@ -62,6 +67,7 @@ pub enum Error {
 #[derive(Debug)]
 pub struct Session {
     dialing: ServerSelector,
+    timeouts: Timeouts,
     id: SessionId,
     state: State,
     lease: Millis,
@@ -84,6 +90,7 @@ impl Session {
     pub fn new(servers: Vec<String>, seed: u64, now: BootTime, contact: BootTime) -> Session {
         Session {
             dialing: ServerSelector::new(servers, seed),
+            timeouts: Timeouts::default(),
             id: SessionId(0),
             state: State::Waiting { until: now },
             lease: DEFAULT_LEASE,
@@ -207,6 +214,7 @@ impl Session {
     /// Handles the acknowledgment of the heartbeat sent at `sent`.
     pub fn on_heartbeat_ack(&mut self, sent: BootTime, lease: Millis, maintenance: Millis, now: BootTime) {
         if sent <= now {
+            self.timeouts.on_heartbeat_ack(now.since(sent));
             self.record_ack(sent, maintenance);
             self.lease = lease.max(Millis(100));
         }
@@ -292,7 +300,14 @@ impl Session {
         let hint = rejection.and_then(|rejection| rejection.leader.clone()).filter(|hint| !hint.is_empty());
         let retry_after =
             rejection.map_or(Millis(0), |rejection| rejection.retry_after.min(REJECTED_BACKOFF_MAX));
-        let wait = self.dialing.on_failure(hint, max_backoff).max(retry_after);
+        if rejection.is_some() {
+            self.timeouts.on_rejection(hint.as_deref());
+        }
+
+        let mut wait = self.dialing.on_failure(hint, max_backoff).max(retry_after);
+        if rejection.is_none() && self.open_id().is_some() {
+            wait = wait.max(self.dialing.random_delay(self.timeouts.scale(RECONNECT_JITTER)));
+        }
         self.parts = None;
         self.state = State::Waiting { until: now + wait };
     }
@@ -306,11 +321,12 @@ impl Session {
             State::Waiting { .. } => {
                 self.id = SessionId(self.id.0 + 1);
                 let address = self.dialing.next_address();
+                self.timeouts.on_dial(&address);
                 self.state = State::Dialing { address: address.clone(), since: now };
                 Some(Step::Dial { session: self.id, address })
             }
             State::Open { heartbeat_due, last_received: heard, idle: resting, .. }
-                if *heard + response_timeout(self.lease) > now =>
+                if *heard + self.timeouts.scale(response_timeout(self.lease)) > now =>
             {
                 (*heartbeat_due, *resting) = (now + self.heartbeat, false);
                 Some(Step::Heartbeat { session: self.id })
@@ -318,6 +334,7 @@ impl Session {
             State::Dialing { .. } | State::Handshaking { .. } | State::Open { .. } => {
                 let session = self.id;
                 self.on_closed(session, None, now);
+                self.timeouts.on_timeout();
                 Some(Step::Close { session })
             }
         }
@@ -327,16 +344,16 @@ impl Session {
     pub fn next_wakeup(&self) -> BootTime {
         match &self.state {
             State::Waiting { until } => *until,
-            State::Dialing { since, .. } => *since + CONNECT_TIMEOUT,
-            State::Handshaking { since, .. } => *since + HANDSHAKE_TIMEOUT,
+            State::Dialing { since, .. } => *since + self.timeouts.scale(CONNECT_TIMEOUT),
+            State::Handshaking { since, .. } => *since + self.timeouts.scale(HANDSHAKE_TIMEOUT),
             State::Open { heartbeat_due, last_received: heard, .. } => {
-                (*heartbeat_due).min(*heard + response_timeout(self.lease))
+                (*heartbeat_due).min(*heard + self.timeouts.scale(response_timeout(self.lease)))
             }
         }
     }
 }
 
-/// Returns how long an open session may go without a message from the leader. This tolerates two lost
+/// Returns how long an open session may initially go without a message from the leader. This tolerates two lost
 /// responses and leaves time to find another leader before the lease expires.
 fn response_timeout(lease: Millis) -> Millis {
     Millis(lease.0 * 3 / 5)
@@ -374,6 +391,69 @@ mod tests {
             assert_eq!(unanswered.poll(BootTime(at)), HEARTBEAT_STEP);
         }
         assert_eq!(unanswered.poll(BootTime(6_010)), Some(Step::Close { session: SessionId(1) }));
+    }
+
+    /// Advances to the next connection, and returns its ID and its start.
+    fn dial(session: &mut Session) -> (SessionId, BootTime) {
+        let now = session.next_wakeup();
+        let Some(Step::Dial { session: id, .. }) = session.poll(now) else { panic!("{session:?}") };
+        (id, now)
+    }
+
+    /// Leaves the connection unanswered, and returns when it is closed.
+    fn time_out(session: &mut Session) -> BootTime {
+        let closed = (0..100).find_map(|_| {
+            let now = session.next_wakeup();
+            matches!(session.poll(now), Some(Step::Close { .. })).then_some(now)
+        });
+        closed.unwrap()
+    }
+
+    #[test]
+    fn each_timeout_doubles_up_to_a_limit() {
+        for (is_connected, is_welcomed, initial) in [(false, false, 2_000), (true, false, 5_000), (true, true, 3_000)] {
+            let mut session = Session::new(vec!["one".into()], 1, BootTime(0), BootTime(0));
+            for factor in [1, 2, 4, 8, 8] {
+                let (id, start) = dial(&mut session);
+                if is_connected {
+                    session.on_connected(id, start);
+                }
+                if is_welcomed {
+                    session.on_welcome(DEFAULT_LEASE, DEFAULT_HEARTBEAT, Millis(0), start);
+                }
+                assert_eq!(time_out(&mut session).since(start), Millis(initial * factor));
+            }
+        }
+    }
+
+    #[test]
+    fn only_prompt_responses_reset_the_timeouts() {
+        for (round_trip, timeout) in [(10, 3_000), (2_000, 6_000)] {
+            let mut session = idle_session();
+            time_out(&mut session);
+            let (id, start) = dial(&mut session);
+            session.on_connected(id, start);
+            session.on_welcome(DEFAULT_LEASE, DEFAULT_HEARTBEAT, Millis(0), start);
+
+            for _ in 0..10 {
+                session.on_heartbeat_ack(start, DEFAULT_LEASE, Millis(0), start + Millis(round_trip));
+            }
+            assert_eq!(time_out(&mut session).since(start), Millis(timeout));
+        }
+    }
+
+    #[test]
+    fn agents_of_a_failed_leader_do_not_reconnect_together() {
+        let reconnect = |seed| {
+            let mut session = Session::new(vec!["one".into()], seed, BootTime(0), BootTime(0));
+            let (id, now) = dial(&mut session);
+            session.on_connected(id, now);
+            session.on_welcome(DEFAULT_LEASE, DEFAULT_HEARTBEAT, Millis(0), now);
+            session.on_closed(id, None, now);
+            session.next_wakeup().since(now)
+        };
+        let delays: std::collections::BTreeSet<Millis> = (0..100).map(reconnect).collect();
+        assert!(delays.len() > 50 && delays.last() <= Some(&RECONNECT_JITTER), "{delays:?}");
     }
 
     #[test]

@@ -112,6 +112,19 @@ fn not_examined(what: &str, gap: &CollectError) -> Finding {
     }
 }
 
+fn remedy_without_leader(survey: &Survey) -> &'static str {
+    let voters = survey.members.iter().filter(|member| !matches!(member.role(), MemberRole::Learner | MemberRole::Standby));
+    let (running, silent): (Vec<_>, Vec<_>) = voters.partition(|member| survey.has_responded(member.id));
+    if running.len() > silent.len() {
+        return "a majority of the servers is running, so check the load on their hosts, and that they can reach each \
+                other's peer ports; see docs/alerts/BerthNoLeader.md";
+    }
+
+    "start a majority of the servers, and make sure they are not overloaded and can reach each other; if \
+     their addresses have changed, restart them with `--member ID=HOST:PORT` for each; \
+     if they are permanently lost, see docs/guides/disaster-recovery.md"
+}
+
 fn members(survey: &Survey, findings: &mut Vec<Finding>) {
     if !survey.has_leader {
         let unresponsive = survey.members.iter().filter(|member| !survey.has_responded(member.id));
@@ -119,9 +132,7 @@ fn members(survey: &Survey, findings: &mut Vec<Finding>) {
             format_names("server", unresponsive.map(|member| format!("{} at {}", member.id, member.address)));
         let unresponsive =
             unresponsive.map(|servers| format!("; no response from {servers}")).unwrap_or_default();
-        let remedy = "start a majority of the servers and make sure they can reach each other; if their addresses \
-         have changed, restart them with `--member ID=HOST:PORT` for each; if they are permanently lost, \
-         see docs/guides/disaster-recovery.md";
+        let remedy = remedy_without_leader(survey);
         findings.push(Finding::problem(
             "no_leader",
             format!("the cluster has no leader{unresponsive}"),

@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use berth_listener::{Limiter, Limits};
+use berth_listener::{Limiter, Limits, UNAUTHENTICATED_LIFETIME};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
@@ -23,6 +23,10 @@ use crate::certificate::SERVER_NAME;
 use crate::incoming::AcceptPolicy;
 use crate::keys::Credentials;
 use crate::trust;
+
+/// The timeout for a TCP connection. The kernel accepts one even for a starved process, so a host that takes longer is
+/// down or cut off, and must not use up the longer deadlines that callers grant to a slow server (`docs/adr/0179`).
+const TCP_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Opens outgoing connections, with or without TLS.
 #[derive(Debug, Clone)]
@@ -64,7 +68,8 @@ impl Dialer {
 }
 
 async fn open(address: &str) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
+    let resolved: Vec<_> = lookup_host(address).await?.collect();
+    let stream = timeout(TCP_TIMEOUT, TcpStream::connect(resolved.as_slice())).await??;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
@@ -138,8 +143,8 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// The timeout for a TLS handshake.
-pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for a TLS handshake. It is long enough for an overloaded host; clients have their own, shorter deadlines.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = UNAUTHENTICATED_LIFETIME;
 
 pub trait Duplex: AsyncRead + AsyncWrite + std::fmt::Debug + Send + Sync + Unpin {}
 

@@ -13,12 +13,11 @@ use futures_util::{Stream as Many, stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tonic::transport::server::Connected;
 
 use crate::certificate::{Certificate, Identity};
-use crate::connect::{HANDSHAKE_TIMEOUT, Stream};
+use crate::connect::Stream;
 use crate::keys::Credentials;
 use crate::trust;
 
@@ -183,14 +182,14 @@ async fn accept(
 
 async fn handshake(stream: TcpStream, keys: &Credentials, plain: PeerInfo) -> io::Result<(Stream, PeerInfo)> {
     let mut first = [0];
-    if timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await?? == 0 {
+    if stream.peek(&mut first).await? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     if first[0] != TLS_HANDSHAKE_BYTE {
         return Ok((Box::new(stream), plain));
     }
     let config = trust::server(keys).map_err(io::Error::other)?;
-    let stream = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(Arc::new(config)).accept(stream)).await??;
+    let stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;
     let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let certificate = presented.and_then(|der| keys.keyring().verify(der)).filter(is_acceptable);
     Ok((Box::new(stream), PeerInfo { certificate, encrypted: true, ..plain }))

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
@@ -47,6 +48,11 @@ const QUEUE_MAX: usize = 4_096;
 /// Maximum number of bytes queued for one peer. Raft never has more unacknowledged data than this, so the
 /// queue of a healthy peer does not reach the limit.
 const QUEUE_BYTES_MAX: usize = 256 << 20;
+/// The limit of the timeouts that double whenever they expire (`docs/adr/0179`).
+const TIMEOUT_MAX: Duration = Duration::from_secs(24);
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// The shortest time that a peer has to answer an HTTP/2 ping.
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request to a peer failed.
 #[derive(Debug, thiserror::Error)]
@@ -293,12 +299,11 @@ fn client(channel: Channel) -> PeerClient<Channel> {
 }
 
 fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
-    use std::time::Duration;
     Ok(Endpoint::from_shared(format!("http://{address}"))?
-        .connect_timeout(Duration::from_secs(1))
+        .connect_timeout(TIMEOUT_MAX)
         .tcp_nodelay(true)
-        .http2_keep_alive_interval(Duration::from_secs(5))
-        .keep_alive_timeout(Duration::from_secs(5)))
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT))
 }
 
 /// Callbacks from the transport to the local member. They do not block unless documented otherwise.

@@ -7,6 +7,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use berth_tls::{Connector, Dialer};
 use tonic::Status;
@@ -18,6 +19,8 @@ use tower_service::Service;
 use super::identify::{ACTOR_HEADER, user_name};
 use super::{Peer, relayed};
 use crate::raft_log::Log;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Methods that only the leader can serve.
 const LEADER_METHODS: &[&str] = &[
@@ -76,7 +79,7 @@ impl Upstream {
         {
             return Some(channel.clone());
         }
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?.connect_timeout(CONNECT_TIMEOUT);
         let channel = endpoint.connect_with_connector_lazy(Connector(self.dialer.clone()));
         *cached = Some((address, channel.clone()));
         Some(channel)

@@ -9,7 +9,7 @@ use crate::protocol::ServerAddress;
 const INITIAL_BACKOFF: Millis = Millis(50);
 
 /// Selects the next server: the leader hint if there is one, otherwise round-robin. After losing a session,
-/// the agent tries each server once without delay. It then uses exponential backoff with full jitter, so that
+/// the agent tries each server once without backoff. It then uses exponential backoff with full jitter, so that
 /// a cluster's agents do not all reconnect at the same time.
 ///
 /// While the active site responds, a round includes only one standby. Otherwise, the connection timeouts of an
@@ -132,7 +132,12 @@ impl ServerSelector {
             return Millis(0);
         }
         let wait = INITIAL_BACKOFF.0.saturating_mul(1 << (round - 1).min(20)).min(max_backoff.0);
-        Millis(self.jitter.below(wait + 1))
+        self.random_delay(Millis(wait))
+    }
+
+    /// Returns a delay of at most `max`.
+    pub fn random_delay(&mut self, max: Millis) -> Millis {
+        Millis(self.jitter.below(max.0 + 1))
     }
 }
 

@@ -182,7 +182,7 @@ fn leaves_unresponsive_leader_before_lease_expires() {
     let mut harness = Harness::connected();
     harness.auto_ack = false;
     harness.dialed.clear();
-    harness.advance(3_100).unwrap();
+    harness.advance(3_300).unwrap();
     assert_eq!(harness.dialed, ["s2:1"]);
 }
 

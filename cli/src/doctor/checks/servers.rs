@@ -88,7 +88,7 @@ pub(super) fn connections(survey: &Survey, findings: &mut Vec<Finding>) {
     let cut_off = survey.servers.iter().filter(|server| server.metric("berth_raft_unreachable_peers") > down);
     if let Some(servers) = format_names("server", cut_off.map(|server| server.status.member_id)) {
         let text = format!("{servers}: cannot connect to another server");
-        let remedy = "find the address in the server's log, and follow docs/alerts/BerthPeerUnreachable.md";
+        let remedy = "find the cause in the server's log, and follow docs/alerts/BerthPeerUnreachable.md";
         findings.push(Finding::problem("peer_unreachable", text, remedy));
     }
 }

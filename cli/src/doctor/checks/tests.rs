@@ -51,6 +51,17 @@ fn detects_missing_leader_and_unreachable_or_lagging_servers() {
 }
 
 #[test]
+fn running_servers_without_a_leader_may_be_overloaded() {
+    for (running, advice) in [(2, "check the load"), (1, "start a majority")] {
+        let findings = findings_after(|survey| {
+            survey.has_leader = false;
+            survey.servers.truncate(running);
+        });
+        assert!(findings[0].remedy.contains(advice), "{}", findings[0].remedy);
+    }
+}
+
+#[test]
 fn groups_identical_alarms_into_one_finding() {
     for (kinds, check) in [
         (vec![AlarmKind::ClockSkew.into()], "clock_skew"),

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use prost::bytes::Bytes;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -516,6 +517,40 @@ async fn rejects_directory_of_another_member() {
     let error = members.start_with(2, listeners.remove(0), mode).err().unwrap();
     assert!(matches!(error, StartError::Recovery(recovery::Error::OtherMember { .. })), "{error}");
     assert!(Path::new(&members.path(2)).exists());
+}
+
+/// Forwards connections to `target`, each after a delay that exceeds the initial timeout of a handshake.
+async fn forward_late(listener: TcpListener, target: std::net::SocketAddr) {
+    let mut connections = tokio::task::JoinSet::new();
+    while let Ok((mut client, _)) = listener.accept().await {
+        connections.spawn(async move {
+            // An abandoned handshake must not arrive, because it would reveal an address without the delay.
+            let mut sent = Vec::new();
+            let closed = tokio::time::timeout(Duration::from_millis(3_500), client.read_to_end(&mut sent)).await;
+            if closed.is_ok() {
+                return Ok(());
+            }
+
+            let mut server = tokio::net::TcpStream::connect(target).await?;
+            server.write_all(&sent).await?;
+            tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop)
+        });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_with_slow_handshakes_elect_a_leader() {
+    let (members, listeners) = Members::new(3).await;
+    let mut proxies = tokio::task::JoinSet::new();
+    let mut running = Vec::new();
+    for (member, advertised) in (1..).zip(listeners) {
+        let hidden = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        proxies.spawn(forward_late(advertised, hidden.local_addr().unwrap()));
+        running.push(Some(members.start(member, hidden)));
+    }
+
+    propose(&running, "one").await;
+    stop_all(running).await;
 }
 
 /// Stops the members at these positions, and restarts them at new addresses.

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::Transport;
+use super::{TIMEOUT_MAX, Transport};
 use crate::driver::Fetch;
 use crate::peer::SnapshotChunkRequest;
 use crate::storage::snapshots::{self, Manifest, SnapshotStore, StoredChunk};
 
+/// The timeout of the first attempt to fetch a chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of attempts to fetch each chunk. After that, the fetch fails and the leader offers a
 /// snapshot again.
@@ -113,6 +114,7 @@ enum DiskOperation {
 
 async fn fetch_chunk(transport: &Transport, fetch: &Fetch, number: u32) -> Option<StoredChunk> {
     let entry = fetch.manifest.header.entry;
+    let mut timeout = CHUNK_TIMEOUT;
     for _ in 0..ATTEMPTS_MAX {
         let request = SnapshotChunkRequest {
             identity: Some(transport.shared.own.clone()),
@@ -121,13 +123,14 @@ async fn fetch_chunk(transport: &Transport, fetch: &Fetch, number: u32) -> Optio
             number,
         };
         let mut client = transport.client(fetch.from).ok()?;
-        match tokio::time::timeout(CHUNK_TIMEOUT, client.snapshot_chunk(request)).await {
+        match tokio::time::timeout(timeout, client.snapshot_chunk(request)).await {
             Ok(Ok(reply)) => {
                 let reply = reply.into_inner();
                 return Some(StoredChunk { bytes: reply.chunk, crc32c: reply.crc32c });
             }
             Ok(Err(status)) if status.code() == tonic::Code::NotFound => return None,
-            Ok(Err(_)) | Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+            Ok(Err(_)) => tokio::time::sleep(RETRY_INTERVAL).await,
+Err(_) => timeout = (timeout * 2).min(TIMEOUT_MAX),
         }
     }
     None

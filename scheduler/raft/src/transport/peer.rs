@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-use super::{MESSAGE_BYTES_MAX, Rejection, Shared, Transport, client, endpoint};
+use super::{PING_TIMEOUT, MESSAGE_BYTES_MAX, Rejection, Shared, TIMEOUT_MAX, Transport, client, endpoint};
 use crate::membership::MemberId;
 use crate::peer::peer_client::PeerClient;
 use crate::peer::{HelloRequest, RaftMessages};
@@ -18,7 +18,8 @@ use crate::transport::backlog::Backlog;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+/// The initial timeout for connecting to a peer and exchanging identities.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A peer is reported as unreachable after this long without a connection, which is more than a restart takes.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 /// Interval at which an idle stream reports the number of transactions in this member's log, which peers use
@@ -78,9 +79,15 @@ enum LinkError {
 impl Link {
     pub(super) async fn run(mut self) {
         let mut backoff = BACKOFF_MIN;
+        let mut timeout = HANDSHAKE_TIMEOUT;
         let mut last_connected = Instant::now();
         loop {
-            let failure = match self.handshake(&self.address).await {
+            let started = Instant::now();
+            let handshake = self.handshake(&self.address, timeout).await;
+            // This doubles a timeout that has expired, and resets it once the peer responds promptly.
+            timeout = (started.elapsed() * 2).clamp(HANDSHAKE_TIMEOUT, TIMEOUT_MAX);
+
+            let failure = match handshake {
                 Ok(client) => {
                     self.unreachable.store(false, Ordering::Relaxed);
                     let Err(failure) = self.stream(client).await else { return };
@@ -108,13 +115,13 @@ impl Link {
             tracing::warn!(peer, %rejection, "rejecting a peer");
         }
         if last_connected.elapsed() > UNREACHABLE_AFTER && !self.unreachable.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                peer,
-                address,
-                error,
-                "cannot reach a peer; if all servers have new addresses, restart them with `--member \
+            let advice = if matches!(failure, LinkError::Timeout) {
+                "retrying with longer timeouts; check the load on both hosts, and the network path to this address"
+            } else {
+                "check that it is running; if all servers have new addresses, restart them with `--member \
                  ID=HOST:PORT` for each"
-            );
+            };
+            tracing::warn!(peer, address, error, "cannot reach a peer; {advice}");
         } else {
             tracing::debug!(peer, error, "peer stream failed");
         }
@@ -124,7 +131,7 @@ impl Link {
     async fn search(&self) {
         let candidates = self.transport().with_addresses(|book| book.alternatives(self.peer, &self.address));
         for address in candidates {
-            match self.handshake(&address).await {
+            match self.handshake(&address, HANDSHAKE_TIMEOUT).await {
                 Ok(_) => return,
                 Err(failure) => self.report_rejection(&failure).await,
             }
@@ -132,15 +139,18 @@ impl Link {
     }
 
     /// Connects to `address` and verifies that the peer is there, which makes it the peer's preferred address.
-    async fn handshake(&self, address: &str) -> Result<PeerClient<Channel>, LinkError> {
-        let connector = self.shared.connector.clone();
-        let mut client = client(endpoint(address)?.connect_with_connector(connector).await?);
-        let identity = Some(self.shared.own.clone());
-        let hello = HelloRequest { identity, to: self.peer, dialed: address.to_owned() };
-        let reply = tokio::time::timeout(HELLO_TIMEOUT, client.hello(hello))
-            .await
-            .map_err(|_| LinkError::Timeout)?
-            .map_err(Box::new)?;
+    async fn handshake(&self, address: &str, timeout: Duration) -> Result<PeerClient<Channel>, LinkError> {
+        // An unanswered ping must not end a slow handshake before its timeout does.
+        let endpoint = endpoint(address)?.keep_alive_timeout(timeout.max(PING_TIMEOUT));
+        let exchange = async {
+            let mut client = client(endpoint.connect_with_connector(self.shared.connector.clone()).await?);
+            let identity = Some(self.shared.own.clone());
+            let hello = HelloRequest { identity, to: self.peer, dialed: address.to_owned() };
+            let reply = client.hello(hello).await.map_err(Box::new)?;
+            Ok::<_, LinkError>((client, reply))
+        };
+        let (client, reply) = tokio::time::timeout(timeout, exchange).await.map_err(|_| LinkError::Timeout)??;
+
         let incarnation = self.check(reply.into_inner().identity).await?;
         self.shared.local.on_handshake(self.peer, incarnation).await;
         self.shared.local.on_located(self.peer, address.to_owned()).await;
