@@ -18,6 +18,7 @@ mod handle;
 mod input_queue;
 mod log_file;
 pub mod offline;
+mod replay_cost;
 mod threads;
 mod event_loop;
 mod writer;
@@ -200,6 +201,7 @@ impl Node {
         };
         let apply = apply::ApplyThread {
             applier: opened.applier,
+            replay_cost: replay_cost::ReplayCost::default(),
             observer,
             snapshots,
             work,

@@ -162,7 +162,7 @@ impl<M: StateMachine> Applier<M> {
         })
     }
 
-    /// Requests a new snapshot, for a follower that needs a newer one than the latest.
+    /// Requests a new snapshot, because a follower needs a newer one than the latest, or because a replay would be slow.
     pub fn request_snapshot(&mut self) {
         self.requested = true;
     }

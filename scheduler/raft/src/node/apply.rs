@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
@@ -13,6 +13,7 @@ use crate::machine::applier::{Applier, SnapshotJob};
 use crate::machine::{Observer, StateMachine};
 use crate::metrics::Metrics;
 use crate::node::input_queue::InputQueue;
+use crate::node::replay_cost::{ReplayCost, thread_cpu_time};
 use crate::node::{FatalError, threads};
 use crate::storage::snapshots::{self, SnapshotStore};
 
@@ -27,11 +28,12 @@ const SNAPSHOT_NICENESS: i32 = 10;
 pub(super) enum ApplyInput {
     Work(Work),
     /// The builder thread has finished, after writing this many bytes.
-    SnapshotFinished(u64),
+    SnapshotFinished { bytes: u64, cpu_time: Duration },
 }
 
 pub(super) struct ApplyThread<M: StateMachine, W> {
     pub(super) applier: Applier<M>,
+    pub(super) replay_cost: ReplayCost,
     pub(super) observer: W,
     pub(super) snapshots: Arc<SnapshotStore>,
     pub(super) work: Receiver<ApplyInput>,
@@ -54,7 +56,8 @@ impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
         while !self.stop.is_stopped() {
             let running = match self.work.recv_timeout(POLL_INTERVAL) {
                 Ok(ApplyInput::Work(work)) => self.apply(work),
-                Ok(ApplyInput::SnapshotFinished(bytes)) => {
+                Ok(ApplyInput::SnapshotFinished { bytes, cpu_time }) => {
+self.replay_cost.on_snapshot_finished(cpu_time, Instant::now());
                     self.applier.snapshot_finished(bytes);
                     true
                 }
@@ -63,20 +66,26 @@ impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
             if !running {
                 return;
             }
-            if self.snapshot_requested.swap(false, Ordering::Relaxed) {
+
+            let defer = self.defer_snapshots.load(Ordering::Relaxed);
+            let is_replay_slow = !defer && self.replay_cost.is_snapshot_due(Instant::now());
+            if self.snapshot_requested.swap(false, Ordering::Relaxed) || is_replay_slow {
                 self.applier.request_snapshot();
             }
-            if let Some(job) = self.applier.snapshot_due(self.defer_snapshots.load(Ordering::Relaxed)) {
+            if let Some(job) = self.applier.snapshot_due(defer) {
+self.replay_cost.on_snapshot_started();
                 self.build(job);
             }
         }
     }
 
     fn apply(&mut self, work: Work) -> bool {
+        let started = thread_cpu_time();
         let applied = match work {
             Work::Entries(entries) => match self.applier.apply(&entries) {
                 Ok(applied) => {
                     self.observer.on_batch(self.applier.machine(), applied.entry, &applied.outcomes);
+self.replay_cost.on_applied(thread_cpu_time().saturating_sub(started));
                     applied
                 }
                 Err(error) => {
@@ -87,6 +96,7 @@ impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
             Work::Install(manifest) => match self.applier.install(&self.snapshots, &manifest) {
                 Ok(applied) => {
                     self.observer.on_restored(self.applier.machine(), applied.entry);
+self.replay_cost.on_snapshot_installed();
                     applied
                 }
                 Err(error) => {
@@ -125,11 +135,11 @@ impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
                 Err(error) => input_queue.fail(FatalError::Snapshots(error)),
             }
             // This fails only if the apply thread has already exited.
-            let _ = queue.send(ApplyInput::SnapshotFinished(bytes));
+            let _ = queue.send(ApplyInput::SnapshotFinished { bytes, cpu_time: thread_cpu_time() });
         });
         if let Err(error) = started {
             tracing::error!(error = &error as &dyn std::error::Error, "cannot start the snapshot thread");
-            let _ = self.queue.try_send(ApplyInput::SnapshotFinished(0));
+            let _ = self.queue.try_send(ApplyInput::SnapshotFinished { bytes: 0, cpu_time: Duration::ZERO });
         }
     }
 }
