@@ -411,7 +411,9 @@ mod tests {
 
     #[test]
     fn each_timeout_doubles_up_to_a_limit() {
-        for (is_connected, is_welcomed, initial) in [(false, false, 2_000), (true, false, 5_000), (true, true, 3_000)] {
+        for (is_connected, is_welcomed, initial) in
+            [(false, false, 2_000), (true, false, 5_000), (true, true, 3_000)]
+        {
             let mut session = Session::new(vec!["one".into()], 1, BootTime(0), BootTime(0));
             for factor in [1, 2, 4, 8, 8] {
                 let (id, start) = dial(&mut session);

@@ -144,8 +144,8 @@ impl Harness {
 
     fn input(&mut self, input: Input) -> Result<(), journal::Error> {
         if let Input::Disconnected(closed) = &input {
- self.session.take_if(|session| *session == *closed);
-}
+            self.session.take_if(|session| *session == *closed);
+        }
         let mut inputs = std::collections::VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let now = self.now();

@@ -113,7 +113,10 @@ fn not_examined(what: &str, gap: &CollectError) -> Finding {
 }
 
 fn remedy_without_leader(survey: &Survey) -> &'static str {
-    let voters = survey.members.iter().filter(|member| !matches!(member.role(), MemberRole::Learner | MemberRole::Standby));
+    let voters = survey
+        .members
+        .iter()
+        .filter(|member| !matches!(member.role(), MemberRole::Learner | MemberRole::Standby));
     let (running, silent): (Vec<_>, Vec<_>) = voters.partition(|member| survey.has_responded(member.id));
     if running.len() > silent.len() {
         return "a majority of the servers is running, so check the load on their hosts, and that they can reach each \

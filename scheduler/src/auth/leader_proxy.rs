@@ -79,7 +79,8 @@ impl Upstream {
         {
             return Some(channel.clone());
         }
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?.connect_timeout(CONNECT_TIMEOUT);
+        let endpoint =
+            Endpoint::from_shared(format!("http://{address}")).ok()?.connect_timeout(CONNECT_TIMEOUT);
         let channel = endpoint.connect_with_connector_lazy(Connector(self.dialer.clone()));
         *cached = Some((address, channel.clone()));
         Some(channel)

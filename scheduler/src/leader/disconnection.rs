@@ -44,8 +44,12 @@ impl Disconnections {
     /// Creates the tracker at the start of a term. For nodes that are already disconnected, the timer starts
     /// one `lease` from now.
     pub(super) fn new(lease: Millis, state: &State, now: Millis) -> Disconnections {
-        let mut disconnections =
-            Disconnections { nodes: BTreeMap::new(), in_maintenance: BTreeMap::new(), settled: false, grace_extended_until: state.tables().header.grace_extended_until };
+        let mut disconnections = Disconnections {
+            nodes: BTreeMap::new(),
+            in_maintenance: BTreeMap::new(),
+            settled: false,
+            grace_extended_until: state.tables().header.grace_extended_until,
+        };
         for node in state.index().disconnected() {
             disconnections.refresh(state, *node, now + lease);
         }

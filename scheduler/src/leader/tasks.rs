@@ -163,7 +163,9 @@ impl LeaderTasks {
                     self.disconnections.refresh(&view.state, node, now.monotonic);
                 }
                 // A drain ends the grace period of a lost node.
-                StateEvent::NodeDrainChanged(node) => self.disconnections.refresh(&view.state, node, now.monotonic),
+                StateEvent::NodeDrainChanged(node) => {
+                    self.disconnections.refresh(&view.state, node, now.monotonic)
+                }
                 // Grant the lease here, so that the node gets one even if its session ended before the leader
                 // saw the registration.
                 StateEvent::NodeRegistered { node, epoch } => {

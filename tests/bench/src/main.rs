@@ -13,7 +13,7 @@
 //!   container  one task from a cached image, compared with `docker run`
 //!   group      a mapped group over 1,000 items, compared with the same tasks as plain arrays
 //!   python     a chain of 40 Python functions, compared with starting the interpreter 40 times
-//!   cluster    5,000 agents and 1,100,000 tasks: leader CPU time, memory, and latency under a backlog
+//!   cluster    5,000 agents and 1,100,000 tasks: leader CPU time, memory, latency under a backlog, and a failover
 //!   fires      1,000 jobs scheduled every second on a local cluster
 //!   transfers  one 1 GiB file and many small files, compared with `cp`
 //!   search     indexing and searching 5 GB of logs, compared with a full scan

@@ -28,7 +28,10 @@ const SNAPSHOT_NICENESS: i32 = 10;
 pub(super) enum ApplyInput {
     Work(Work),
     /// The builder thread has finished, after writing this many bytes.
-    SnapshotFinished { bytes: u64, cpu_time: Duration },
+    SnapshotFinished {
+        bytes: u64,
+        cpu_time: Duration,
+    },
 }
 
 pub(super) struct ApplyThread<M: StateMachine, W> {
@@ -57,7 +60,7 @@ impl<M: StateMachine, W: Observer<M>> ApplyThread<M, W> {
             let running = match self.work.recv_timeout(POLL_INTERVAL) {
                 Ok(ApplyInput::Work(work)) => self.apply(work),
                 Ok(ApplyInput::SnapshotFinished { bytes, cpu_time }) => {
-self.replay_cost.on_snapshot_finished(cpu_time, Instant::now());
+                    self.replay_cost.on_snapshot_finished(cpu_time, Instant::now());
                     self.applier.snapshot_finished(bytes);
                     true
                 }
@@ -73,7 +76,7 @@ self.replay_cost.on_snapshot_finished(cpu_time, Instant::now());
                 self.applier.request_snapshot();
             }
             if let Some(job) = self.applier.snapshot_due(defer) {
-self.replay_cost.on_snapshot_started();
+                self.replay_cost.on_snapshot_started();
                 self.build(job);
             }
         }
@@ -85,7 +88,7 @@ self.replay_cost.on_snapshot_started();
             Work::Entries(entries) => match self.applier.apply(&entries) {
                 Ok(applied) => {
                     self.observer.on_batch(self.applier.machine(), applied.entry, &applied.outcomes);
-self.replay_cost.on_applied(thread_cpu_time().saturating_sub(started));
+                    self.replay_cost.on_applied(thread_cpu_time().saturating_sub(started));
                     applied
                 }
                 Err(error) => {
@@ -96,7 +99,7 @@ self.replay_cost.on_applied(thread_cpu_time().saturating_sub(started));
             Work::Install(manifest) => match self.applier.install(&self.snapshots, &manifest) {
                 Ok(applied) => {
                     self.observer.on_restored(self.applier.machine(), applied.entry);
-self.replay_cost.on_snapshot_installed();
+                    self.replay_cost.on_snapshot_installed();
                     applied
                 }
                 Err(error) => {

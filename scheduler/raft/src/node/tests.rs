@@ -526,7 +526,8 @@ async fn forward_late(listener: TcpListener, target: std::net::SocketAddr) {
         connections.spawn(async move {
             // An abandoned handshake must not arrive, because it would reveal an address without the delay.
             let mut sent = Vec::new();
-            let closed = tokio::time::timeout(Duration::from_millis(3_500), client.read_to_end(&mut sent)).await;
+            let closed =
+                tokio::time::timeout(Duration::from_millis(3_500), client.read_to_end(&mut sent)).await;
             if closed.is_ok() {
                 return Ok(());
             }

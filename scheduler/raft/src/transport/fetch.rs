@@ -130,7 +130,7 @@ async fn fetch_chunk(transport: &Transport, fetch: &Fetch, number: u32) -> Optio
             }
             Ok(Err(status)) if status.code() == tonic::Code::NotFound => return None,
             Ok(Err(_)) => tokio::time::sleep(RETRY_INTERVAL).await,
-Err(_) => timeout = (timeout * 2).min(TIMEOUT_MAX),
+            Err(_) => timeout = (timeout * 2).min(TIMEOUT_MAX),
         }
     }
     None

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-use super::{PING_TIMEOUT, MESSAGE_BYTES_MAX, Rejection, Shared, TIMEOUT_MAX, Transport, client, endpoint};
+use super::{MESSAGE_BYTES_MAX, PING_TIMEOUT, Rejection, Shared, TIMEOUT_MAX, Transport, client, endpoint};
 use crate::membership::MemberId;
 use crate::peer::peer_client::PeerClient;
 use crate::peer::{HelloRequest, RaftMessages};
@@ -141,7 +141,8 @@ impl Link {
     /// Connects to `address` and verifies that the peer is there, which makes it the peer's preferred address.
     async fn handshake(&self, address: &str, timeout: Duration) -> Result<PeerClient<Channel>, LinkError> {
         // An unanswered ping must not end a slow handshake before its timeout does.
-        let endpoint = endpoint(address)?.keep_alive_timeout(timeout.max(PING_TIMEOUT));
+        let endpoint =
+            endpoint(address)?.keep_alive_timeout(timeout.saturating_sub(KEEPALIVE).max(KEEPALIVE));
         let exchange = async {
             let mut client = client(endpoint.connect_with_connector(self.shared.connector.clone()).await?);
             let identity = Some(self.shared.own.clone());
@@ -149,7 +150,8 @@ impl Link {
             let reply = client.hello(hello).await.map_err(Box::new)?;
             Ok::<_, LinkError>((client, reply))
         };
-        let (client, reply) = tokio::time::timeout(timeout, exchange).await.map_err(|_| LinkError::Timeout)??;
+        let (client, reply) =
+            tokio::time::timeout(timeout, exchange).await.map_err(|_| LinkError::Timeout)??;
 
         let incarnation = self.check(reply.into_inner().identity).await?;
         self.shared.local.on_handshake(self.peer, incarnation).await;

@@ -454,7 +454,7 @@ impl Surveyor<'_> {
             Phase::Draining => return None,
             Phase::Lost => {
                 let is_due = status.may_abandon && !self.in_maintenance() && !self.expects_return(status);
-return is_due.then_some(ReplaceCause::NodeLost);
+                return is_due.then_some(ReplaceCause::NodeLost);
             }
             // The replacement would get the older spec from the backup.
             _ if record.unknown_spec && !slot.is_updated => {

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use berth_client::api::NodeState;
+use berth_client::api::{MemberRole, NodeState};
 use berth_client::{Client, Config};
 use berth_executors::cgroups::Mounts;
 
@@ -112,6 +112,21 @@ impl Cluster {
     /// Returns a client configured with all servers.
     pub(crate) fn client(&self) -> Result<Client> {
         Ok(Client::connect(Config::new(self.endpoints.clone()))?)
+    }
+
+    /// Kills the leader with SIGKILL, and returns its term.
+    pub(crate) async fn kill_leader(&mut self) -> Result<u64> {
+        let statuses = self.client()?.server_statuses().await;
+        let leader = statuses
+            .into_iter()
+            .filter_map(|(_, status)| status.ok())
+            .find(|status| status.role() == MemberRole::Leader)
+            .context("the cluster has no leader")?;
+
+        let position = usize::try_from(leader.member_id)? - 1;
+        self.processes[position].child.kill()?;
+        self.endpoints.remove(position);
+        Ok(leader.term)
     }
 
     /// Stops all processes, the agent first.

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
@@ -17,13 +17,17 @@ use crate::end_to_end::nodes::{CORES, Nodes};
 use crate::report::row::{Row, short};
 use crate::report::{Report, Size};
 
-use load::Load;
+use load::{Load, POLL_INTERVAL};
 
 const LEADER_SECONDS_MAX: f64 = 100e-6;
 const LIVE_BYTES_MAX: f64 = 1024.0;
 const WAIT_SECONDS_MAX: f64 = 0.1;
 const TIMEOUT: Duration = Duration::from_secs(1_800);
 const IDLE_DURATION: Duration = Duration::from_secs(3);
+/// How long jobs are submitted before the leader is killed.
+const WARM_UP: Duration = Duration::from_secs(2);
+/// How long the jobs continue once all agents are back, so that a second wave of reconnections would be counted.
+const AFTERMATH: Duration = Duration::from_secs(6);
 /// The niceness of the server processes. At this value, a busy server thread gets a third as much CPU as a
 /// thread that runs simulated nodes.
 const SERVER_NICENESS: i32 = 5;
@@ -32,7 +36,7 @@ const PUBLISHED_RATES: &str =
 
 struct Bench<'a> {
     size: Size,
-    cluster: &'a Cluster,
+    cluster: &'a mut Cluster,
     load: Load,
     report: &'a mut Report,
     map_updates: Baseline,
@@ -54,19 +58,20 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     // Use separate runtimes, so that client requests do not wait behind the simulated nodes' work.
     let node_runtime = Runtime::new()?;
     let client_runtime = Runtime::new()?;
-    let cluster = start_servers(directory.path())?;
+    let mut cluster = start_servers(directory.path())?;
     let nodes = node_runtime.block_on(Nodes::start(count, cluster.endpoints(), None))?;
     report.section(&format!("three servers and {count} agents"));
     let measured = async {
         let load = Load::new(cluster.client()?).await?;
-        let mut bench = Bench { size, cluster: &cluster, load, report, map_updates, syncs };
+        let mut bench = Bench { size, cluster: &mut cluster, load, report, map_updates, syncs };
         // Measure memory first, before the servers have freed memory that they could reuse.
         bench.memory(count as u64 * CORES).await?;
         let rate = bench.throughput().await?;
-        bench.fairness(rate / 2.0).await
+        bench.fairness(rate / 2.0).await?;
+        bench.report.note("dropped sessions", &(nodes.sessions() - count).to_string());
+        bench.failover(&nodes, count, rate / 2.0).await
     };
     let measured = client_runtime.block_on(async { timeout(TIMEOUT, Box::pin(measured)).await });
-    report.note("dropped sessions", &(nodes.sessions() - count).to_string());
     for (server, warnings) in cluster.warnings() {
         report.note(&format!("warnings from {server}"), &warnings);
     }
@@ -135,6 +140,43 @@ impl Bench<'_> {
         let p99 = waits.since_accepted.per_mille(990).as_secs_f64();
         self.report
             .limit(Row::time("p99 placement latency under a backlog", p99, &self.syncs), WAIT_SECONDS_MAX);
+        Ok(())
+    }
+
+    /// Kills the leader while all `count` nodes run tasks, and `rate` jobs arrive per second.
+    async fn failover(&mut self, nodes: &Nodes, count: usize, rate: f64) -> Result<()> {
+        let live = self.load.occupy(count).await?;
+        self.report
+            .section(&format!("the leader is killed under {live} tasks and {} jobs per second", short(rate)));
+        let stopped_before = nodes.stopped_tasks();
+        let sessions_before = nodes.sessions();
+        let epochs_before = nodes.epochs();
+
+        let outage = async {
+            sleep(WARM_UP).await;
+            let term = self.cluster.kill_leader().await?;
+            let killed = Instant::now();
+            while !nodes.have_leader_after(term) {
+                sleep(POLL_INTERVAL).await;
+            }
+            let outage = killed.elapsed();
+            sleep(AFTERMATH).await;
+            anyhow::Ok(outage)
+        };
+        let (outage, failed) = self.load.submit_during(rate, Box::pin(outage)).await?;
+        self.report.note("time until all agents are back", &format!("{} s", short(outage.as_secs_f64())));
+        self.report.note("failed submissions", &failed.to_string());
+
+        // A task could still be stopped after its node is back, so the surviving servers finish the jobs first.
+        self.load = Load::new(self.cluster.client()?).await?;
+        self.load.wait_for_active_runs(1).await?;
+        let stopped = nodes.stopped_tasks() - stopped_before;
+        let lost =
+            nodes.epochs().into_iter().zip(epochs_before).filter(|(now, before)| now != before).count();
+        self.report.note("nodes declared lost", &lost.to_string());
+        self.report.note("new sessions", &(nodes.sessions() - sessions_before).to_string());
+        self.report.note("tasks stopped", &stopped.to_string());
+        ensure!(stopped == 0, "the failover has stopped {stopped} tasks");
         Ok(())
     }
 

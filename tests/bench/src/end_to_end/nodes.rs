@@ -7,7 +7,7 @@ mod node;
 use std::env;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -19,7 +19,7 @@ use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
 use connection::Credentials;
-use node::Node;
+use node::{Node, Observed};
 
 pub(crate) use node::CORES;
 
@@ -30,7 +30,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Nodes {
     tasks: Tasks,
-    sessions: Arc<AtomicUsize>,
+    observed: Vec<Arc<Observed>>,
 }
 
 /// Runs the nodes until a signal arrives. `servers` is a comma-separated list. `BERTH_TOKEN` may hold a token
@@ -56,9 +56,11 @@ impl Nodes {
             None => Dialer::Plain,
         };
         let credentials = Credentials { dialer, bearer: Bearer::new(token)? };
-        let nodes = Nodes { tasks: Tasks::new(), sessions: Arc::default() };
+        let mut nodes = Nodes { tasks: Tasks::new(), observed: Vec::new() };
         for number in 1..=count {
-            let node = Node::new(number as u64, servers, credentials.clone(), Arc::clone(&nodes.sessions))?;
+            let observed = Arc::<Observed>::default();
+            nodes.observed.push(Arc::clone(&observed));
+            let node = Node::new(number as u64, servers, credentials.clone(), observed)?;
             let stop = nodes.tasks.child_token();
             nodes.tasks.spawn("node", OnFailure::StopProcess, async move {
                 stop.run_until_cancelled(node.run()).await.unwrap_or(Ok(()))
@@ -71,7 +73,22 @@ impl Nodes {
 
     /// Returns the number of sessions accepted so far. It exceeds the node count if sessions were dropped.
     pub(crate) fn sessions(&self) -> usize {
-        self.sessions.load(Ordering::Relaxed)
+        self.observed.iter().map(|node| node.sessions.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Returns true if every node has a session with the leader of a later term than `term`.
+    pub(crate) fn have_leader_after(&self, term: u64) -> bool {
+        self.observed.iter().all(|node| node.term.load(Ordering::Relaxed) > term)
+    }
+
+    /// Returns the epoch of each node's registration.
+    pub(crate) fn epochs(&self) -> Vec<u64> {
+        self.observed.iter().map(|node| node.epoch.load(Ordering::Relaxed)).collect()
+    }
+
+    /// Returns the number of tasks that the nodes have stopped so far, for any reason.
+    pub(crate) fn stopped_tasks(&self) -> usize {
+        self.observed.iter().map(|node| node.stopped_tasks.load(Ordering::Relaxed)).sum()
     }
 
     pub(crate) async fn stop(self) -> Result<()> {

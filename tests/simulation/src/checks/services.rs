@@ -217,7 +217,8 @@ impl Observed {
             let Some((_, node)) = old.live else { continue };
             let NodeState::Lost { at } = state.node(node).state else { continue };
 
-            let has_begun = !old.is_stopping && self.runs.contains_key(&old.run) && !self.runs.contains_key(&new.run);
+            let has_begun =
+                !old.is_stopping && self.runs.contains_key(&old.run) && !self.runs.contains_key(&new.run);
             if has_begun && state.time() < at + SHORT_SILENCE && !state.node(node).is_draining() {
                 return Err(format!("index {index} is replaced after a short silence"));
             }

@@ -44,10 +44,10 @@ pub(super) fn on_node_lost(cx: &mut Change<'_>) {
 /// Adjusts the other nodes' grace periods after a new or lost node has connected.
 pub(super) fn on_node_connected(cx: &mut Change<'_>) {
     if cx.state.index.disconnected().is_empty() {
- cx.state.tables.header.grace_extended_until = Timestamp(0);
-cx.state.tables.header.first_node_returned = Timestamp(0);
- return;
- }
+        cx.state.tables.header.grace_extended_until = Timestamp(0);
+        cx.state.tables.header.first_node_returned = Timestamp(0);
+        return;
+    }
 
     // If the servers were cut off from all nodes, the first one to return must not receive the work of all others.
     // Periods that have started again run to their end, or a lone node that flaps would extend them forever.

@@ -1,8 +1,9 @@
 //! Client workloads for the `cluster` benchmark.
 
+use std::cell::Cell;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use berth_agent::clock::Now;
 use berth_client::api::{RunStatus, TenantSpec};
 use berth_client::{Client, JobSpec, RunFilter, Submit, TaskFilter};
@@ -21,7 +22,10 @@ const IN_FLIGHT: usize = 256;
 const SHORT: Millis = Millis(10);
 const LONG: Millis = Millis::from_secs(3_600);
 const LONG_TASKS_PER_CORE: u64 = 4;
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// This many tasks of this size leave a node only the memory for a few small jobs, so that no node is idle.
+const RESIDENTS_PER_NODE: usize = 32;
+const RESIDENT_BYTES: u64 = 2_000 << 20;
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Load {
     client: Client,
@@ -50,11 +54,49 @@ impl Load {
     pub(super) async fn fill(&self, cores: u64) -> Result<(String, u64)> {
         let count = u32::try_from(cores * LONG_TASKS_PER_CORE)?;
         let run = self.start(spec("long", Count::Fixed(count), 1000 / LONG_TASKS_PER_CORE, LONG)).await?;
+        self.wait_for_last_start(&run, count).await?;
+        Ok((run, count.into()))
+    }
+
+    /// Starts long-running tasks on every node, and leaves room for small jobs. Returns the number of tasks.
+    pub(super) async fn occupy(&self, nodes: usize) -> Result<u32> {
+        let count = u32::try_from(nodes * RESIDENTS_PER_NODE)?;
+        let mut residents = spec("resident", Count::Fixed(count), 1000 / LONG_TASKS_PER_CORE, LONG);
+        residents.tasks[0].resources.insert(MEMORY.into(), RESIDENT_BYTES);
+
+        let run = self.start(residents).await?;
+        self.wait_for_last_start(&run, count).await?;
+        Ok(count)
+    }
+
+    /// Submits `rate` jobs per second while `work` runs. Returns its result, and the number of submissions that failed.
+    pub(super) async fn submit_during<T>(
+        &self,
+        rate: f64,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<(T, u32)> {
+        let started = Instant::now();
+        let failed = Cell::new(0_u32);
+        let submit = async |number: u32| {
+            sleep_until(started + Duration::from_secs_f64(f64::from(number) / rate)).await;
+            if self.start(small("steady", number)).await.is_err() {
+                failed.set(failed.get() + 1);
+            }
+        };
+        let submissions = stream::iter(0..u32::MAX).for_each_concurrent(IN_FLIGHT, submit);
+
+        tokio::select! {
+            result = work => Ok((result?, failed.get())),
+            () = submissions => bail!("ran out of jobs to submit"),
+        }
+    }
+
+    async fn wait_for_last_start(&self, run: &str, count: u32) -> Result<()> {
         let last = TaskFilter { task: Some("work".into()), index: Some(count - 1), ..TaskFilter::default() };
         loop {
-            let tasks = self.client.tasks(&run, last.clone()).collect().await?;
+            let tasks = self.client.tasks(run, last.clone()).collect().await?;
             if tasks.iter().flat_map(|task| &task.attempts).any(|attempt| attempt.started_ms.is_some()) {
-                return Ok((run, count.into()));
+                return Ok(());
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -114,7 +156,7 @@ impl Load {
     }
 
     /// Waits until every server reports at most `runs` active runs. Fails if any run failed.
-    async fn wait_for_active_runs(&self, runs: u64) -> Result<()> {
+    pub(super) async fn wait_for_active_runs(&self, runs: u64) -> Result<()> {
         while !self
             .client
             .server_statuses()

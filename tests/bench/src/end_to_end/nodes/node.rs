@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use anyhow::Result;
 use berth_agent::clock::Now;
 use berth_agent::disk::{Disk, Durability, NewDir};
+use berth_agent::effect::Effect;
 use berth_agent::effect::runner::{EffectRunner, Paths};
 use berth_agent::supervisor::retention::Retention;
 use berth_agent::supervisor::{Config, Input, Output, Recovery, Supervisor};
@@ -31,6 +32,18 @@ const MEMORY_BYTES: u64 = 64 << 30;
 /// Capacity of the executor's event channel. The executor buffers any further events.
 const EVENTS_MAX: usize = 16;
 
+/// What the benchmarks observe of a node.
+#[derive(Default)]
+pub(super) struct Observed {
+    /// The number of sessions that leaders have accepted.
+    pub(super) sessions: AtomicUsize,
+    /// The term of the leader that accepted the latest connection, or 0 if none has.
+    pub(super) term: AtomicU64,
+    /// The epoch of the node's registration, which it has to renew after it was declared lost.
+    pub(super) epoch: AtomicU64,
+    pub(super) stopped_tasks: AtomicUsize,
+}
+
 pub(super) struct Node {
     supervisor: Supervisor,
     effect_runner: EffectRunner<NoDisk>,
@@ -38,8 +51,7 @@ pub(super) struct Node {
     events: Receiver<Event>,
     credentials: Credentials,
     connection: Option<Connection>,
-    /// Number of sessions accepted across all nodes.
-    sessions: Arc<AtomicUsize>,
+    observed: Arc<Observed>,
 }
 
 impl Node {
@@ -47,7 +59,7 @@ impl Node {
         number: u64,
         servers: &[String],
         credentials: Credentials,
-        sessions: Arc<AtomicUsize>,
+        observed: Arc<Observed>,
     ) -> Result<Node> {
         let now = Now::read();
         let name = format!("node-{number:04}");
@@ -82,7 +94,7 @@ impl Node {
         let (sink, events) = sync_channel(EVENTS_MAX);
         let effect_runner =
             EffectRunner::new(journal, vec![Box::new(FakeExecutor::simulated(world.clone(), sink))], paths);
-        Ok(Node { supervisor, effect_runner, world, events, credentials, connection: None, sessions })
+        Ok(Node { supervisor, effect_runner, world, events, credentials, connection: None, observed })
     }
 
     pub(super) async fn run(mut self) -> Result<()> {
@@ -110,6 +122,7 @@ impl Node {
             for output in self.supervisor.handle(input, now) {
                 match output {
                     Output::Dial { session, address } => {
+                        self.observed.term.store(0, Ordering::Relaxed);
                         self.connection = Some(Connection::dial(session, address, self.credentials.clone()))
                     }
                     Output::Send { session, message } => {
@@ -122,11 +135,17 @@ impl Node {
                     Output::Close { session } => {
                         drop(self.connection.take_if(|connection| connection.session == session))
                     }
-                    Output::Welcomed { .. } => _ = self.sessions.fetch_add(1, Ordering::Relaxed),
+                    Output::Welcomed { fence, .. } => {
+                        self.observed.sessions.fetch_add(1, Ordering::Relaxed);
+                        self.observed.term.store(fence.term, Ordering::Relaxed);
+                        self.observed.epoch.store(fence.epoch.0, Ordering::Relaxed);
+                    }
                     Output::Contact(_) | Output::StartChecks(_) | Output::StopChecks(_) => {}
                     Output::Effect(effect) => effects.push(effect),
                 }
             }
+            let stops = effects.iter().filter(|effect| matches!(effect, Effect::Stop { .. })).count();
+            self.observed.stopped_tasks.fetch_add(stops, Ordering::Relaxed);
             inputs.extend(self.effect_runner.run(effects)?.into_iter().map(Input::EffectResult));
             self.world.advance(now.wall);
             inputs.extend(self.events.try_iter().map(Input::Executor));
