@@ -13,6 +13,7 @@
 
 use std::path::PathBuf;
 
+use berth_executors::executor::Contact;
 use berth_types::id::{AttemptHandle, JournalId};
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::NodeFacts;
@@ -33,6 +34,7 @@ use reports::Reports;
 use session::{Session, Step};
 
 pub mod attempts;
+mod disconnect;
 mod disk_quota;
 pub(crate) mod handle;
 pub mod health;
@@ -54,8 +56,6 @@ const WARN_AFTER: Millis = Millis(10_000);
 /// Minimum interval between warnings about lost contact.
 const WARN_INTERVAL: Millis = Millis(30_000);
 
-/// Minimum interval between writes to the contact file.
-const CONTACT_WRITE_INTERVAL: Millis = Millis(1_000);
 /// Minimum delay before retrying a failed directory removal.
 const REMOVE_RETRY_DELAY: Millis = Millis(600_000);
 
@@ -67,8 +67,8 @@ pub struct Supervisor {
     fence: HighestFence,
     /// The sequence number of the last acknowledged report.
     reported: u64,
-    /// The time of the last server contact, as last written to the file that shims read.
-    contact: Option<BootTime>,
+    /// What was last written to the file that shims read.
+    contact: Option<Contact>,
     attempts: Attempts,
     reports: Reports,
     readiness: Readiness,
@@ -96,6 +96,9 @@ impl Supervisor {
     /// Handles an input and returns the outputs to execute, in order.
     pub fn handle(&mut self, input: Input, now: Now) -> Vec<Output> {
         let mut out = std::mem::take(&mut self.startup_outputs);
+        // This comes first, because the input may renew the contact, which must not revive an attempt.
+        self.expire_attempts(now.boot, &mut out);
+
         match input {
             Input::Connected(session) => {
                 if self.session.on_connected(session, now.boot) {
@@ -266,7 +269,9 @@ impl Supervisor {
 
     /// Appends the outputs of all expired timers to `out`.
     fn poll_timers(&mut self, now: Now, out: &mut Vec<Output>) {
-        let due = reconcile::overdue(&self.attempts, now.boot, self.session.contact());
+        self.expire_attempts(now.boot, out);
+        self.confirm_attempts(now.boot, out);
+        let due = reconcile::overdue(&self.attempts, now.boot);
         self.apply(due, now, out);
         while let Some(step) = self.session.poll(now.boot) {
             out.push(match step {
@@ -291,18 +296,6 @@ impl Supervisor {
         let old = retention::expired(&self.attempts, now.wall, self.config.retention);
         self.remove_dirs(&old, out);
         self.write_contact(out);
-    }
-
-    /// Updates the file that stores the time of the last server contact. Shims use it to enforce disconnect
-    /// timeouts while no agent is running, and so does the next agent process in the same boot. The time
-    /// moves backward if a maintenance window ends early.
-    fn write_contact(&mut self, out: &mut Vec<Output>) {
-        let contact = self.session.contact();
-        if self.contact.is_none_or(|written| contact < written || contact >= written + CONTACT_WRITE_INTERVAL)
-        {
-            self.contact = Some(contact);
-            out.push(Output::Contact(contact));
-        }
     }
 
     /// Updates the health status that the node reports. The servers use it to decide whether the node can

@@ -16,7 +16,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-use berth_agent::clock::{BootTime, Now};
+use berth_agent::clock::Now;
 use berth_agent::disk::FsDisk;
 use berth_agent::effect::Effect;
 use berth_agent::effect::runner::{EffectRunner, Paths};
@@ -31,7 +31,7 @@ use berth_executors::exec::{self, ExecExecutor, IsolationChoice};
 use berth_executors::executor::{Event, Executor, Health, Isolation};
 use berth_executors::networks::Firewall;
 use berth_executors::policy::Policy;
-use berth_shim::record::{Contact, Record as _};
+use berth_shim::record::Record as _;
 use berth_test_support::skip;
 use berth_types::command::AttemptUpdate;
 use berth_types::fixtures::test_launch;
@@ -276,11 +276,6 @@ struct Agent {
     contact: PathBuf,
 }
 
-fn write_contact(file: &Path, at: BootTime) {
-    let boot_id = berth_shim::process::boot_id().unwrap();
-    std::fs::write(file, Contact { at_ms: at.0, boot_id }.encode()).unwrap();
-}
-
 impl Agent {
     fn start(data_dir: &Path, cgroup: &str) -> Agent {
         let (sink, events) = executor_events();
@@ -377,7 +372,7 @@ impl Agent {
                     // A forward clock jump makes the session time out.
                     Output::Close { .. } => assert!(self.clock_offset > Millis(0), "the session was closed"),
                     Output::StartChecks(_) | Output::StopChecks(_) => {}
-                    Output::Contact(at) => write_contact(&self.contact, at),
+                    Output::Contact(contact) => std::fs::write(&self.contact, contact.encode()).unwrap(),
                     Output::Effect(effect) => {
                         if let Effect::KillOrphan { name, .. } = &effect {
                             self.killed.push(name.clone());

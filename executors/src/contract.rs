@@ -16,6 +16,8 @@ use berth_types::time::{Millis, Timestamp};
 
 use crate::executor::{AttemptResult, Event, EventSink, Executor, Health, Launch, Program, Recovered};
 
+pub mod freezing;
+
 /// The behavior of a test task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {

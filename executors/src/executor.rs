@@ -18,6 +18,8 @@ use nix::unistd::Uid;
 
 use crate::inspect::Inspector;
 
+/// The contents of the file that [`Launch::contact`] names.
+pub use berth_shim::record::Contact;
 /// An attempt's program, labels and resource limits.
 pub use berth_types::assignment::{Labels, Limits, Program};
 /// The executor kinds that a task can request.
@@ -41,9 +43,8 @@ pub struct Launch {
     /// The host's boot ID when the agent accepted the attempt. It is persisted before the executor writes
     /// anything, so a reboot can be detected even if the executor's own records are incomplete.
     pub boot_id: String,
-    /// The file that records the last contact with the servers. The agent stops an attempt whose disconnect
-    /// timeout expires. Executors also enforce the timeout from a separate process, because the agent may be
-    /// down.
+    /// The file that records the last contact with the servers. Executors enforce the disconnect
+    /// timeout by it from a separate process, because the agent may be down.
     pub contact: PathBuf,
     /// The launch parameters sent by the servers.
     pub params: berth_types::assignment::Launch,
@@ -87,9 +88,13 @@ impl Launch {
 
     /// Returns the parameters for enforcing the attempt's disconnect timeout, if it has one.
     pub(crate) fn disconnect_spec(&self) -> Option<DisconnectSpec> {
-        let timeout = self.params.disconnect_timeout?;
-        let grace_ms = self.params.disconnect_grace().0;
-        Some(DisconnectSpec { timeout_ms: timeout.0, grace_ms, contact: self.contact.clone() })
+        Some(DisconnectSpec {
+            attempt: self.attempt.0,
+            timeout_ms: self.params.disconnect_timeout?.0,
+            freeze_limit_ms: self.params.freeze_limit.map(|limit| limit.0),
+            grace_ms: self.params.disconnect_grace().0,
+            contact: self.contact.clone(),
+        })
     }
 }
 
@@ -267,7 +272,7 @@ pub trait Executor: Send {
 
     /// Stops an attempt. Its stop signal is sent once, to the processes that its [`StopOptions`] select. The
     /// attempt ends when its last process has exited, and any that remain after `grace` are killed. A later
-    /// call can only shorten the grace period. Unknown attempts are ignored.
+    /// call can only shorten the grace period. A frozen attempt does not run again. Unknown attempts are ignored.
     fn stop(&mut self, attempt: AttemptHandle, grace: Millis);
 
     /// Releases the resources that an attempt holds outside its directory. Called once its result has been

@@ -36,7 +36,7 @@ usage: cargo xtask COMMAND
                              run the cgroup v2 tests, another test target or PROGRAM in a QEMU guest
   sim [--seeds N] [--seed S] [--seconds T] [--scenario NAME] [--verbose 1]
                              run the simulator; NAME is any, agent-churn, schedule-churn, standby, wrong-clocks,
-                             slow-disks, services, pipelines, restore, transient or lying-disks;
+                             slow-disks, services, outages, pipelines, restore, transient or lying-disks;
                              --verbose prints every event
   sim --explore SECONDS      run random seeds of all scenarios for that long, and print each one
   bench NAME [--short]       run a benchmark on the packaged binaries; without a name, list them

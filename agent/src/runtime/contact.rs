@@ -11,8 +11,6 @@ use std::path::{Path, PathBuf};
 use berth_shim::record::{Contact, Record};
 use berth_types::id::JournalId;
 
-use crate::clock::BootTime;
-
 const TMPFS_DIR: &str = "/dev/shm";
 
 #[derive(Debug)]
@@ -25,7 +23,11 @@ impl ContactFile {
     /// Opens the file, or creates an empty one. Falls back to the data directory if `/dev/shm` is
     /// unavailable.
     pub(super) fn open(journal: JournalId, data_dir: &Path, boot_id: &str) -> ContactFile {
-        let candidates = [Path::new(TMPFS_DIR).join(format!("berth-{journal}")), data_dir.join("contact")];
+        // The name has the journal's ID, so that an agent with a new journal cannot thaw attempts that it does not know.
+        let candidates = [
+            Path::new(TMPFS_DIR).join(format!("berth-{journal}")),
+            data_dir.join(format!("contact-{journal}")),
+        ];
         let usable = |path: &PathBuf| open(path).is_ok();
         let path = candidates.iter().find(|path| usable(path)).unwrap_or(&candidates[1]).clone();
         ContactFile { path, boot_id: boot_id.to_owned() }
@@ -35,16 +37,16 @@ impl ContactFile {
         &self.path
     }
 
-    /// Returns the time of the last contact during the current boot, if any.
-    pub(super) fn read(&self) -> Option<BootTime> {
+    /// Returns the last contact during the current boot, if any.
+    pub(super) fn read(&self) -> Option<Contact> {
         let contact = Contact::read(&self.path).ok().flatten()?;
-        (contact.boot_id == self.boot_id).then_some(BootTime(contact.at_ms))
+        (contact.boot_id == self.boot_id).then_some(contact)
     }
 
-    /// Records the time of the latest contact with the servers. The write is not atomic, so readers retry if
+    /// Records the latest contact with the servers. The write is not atomic, so readers retry if
     /// they see a partial write.
-    pub(super) fn write(&self, at: BootTime) {
-        let bytes = Contact { at_ms: at.0, boot_id: self.boot_id.clone() }.encode();
+    pub(super) fn write(&self, contact: &Contact) {
+        let bytes = contact.encode();
         let written = open(&self.path).and_then(|file| {
             file.write_all_at(&bytes, 0)?;
             file.set_len(u64::try_from(bytes.len()).map_err(io::Error::other)?)
@@ -76,9 +78,10 @@ mod tests {
         let journal = JournalId(u128::from(std::process::id()) << 64 | 0xc0417ac7);
         let file = ContactFile::open(journal, dir.path(), "this boot");
         assert_eq!(file.read(), None);
-        for at in [BootTime(1_234_567), BootTime(99)] {
-            file.write(at);
-            assert_eq!(ContactFile::open(journal, dir.path(), "this boot").read(), Some(at));
+        for at_ms in [1_234_567, 99] {
+            let contact = Contact::new(at_ms, "this boot".to_owned());
+            file.write(&contact);
+            assert_eq!(ContactFile::open(journal, dir.path(), "this boot").read(), Some(contact));
         }
         assert_eq!(ContactFile::open(journal, dir.path(), "another boot").read(), None);
         file.remove();

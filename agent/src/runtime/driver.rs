@@ -242,8 +242,8 @@ impl Driver {
                     self.connection = None;
                 }
             }
-            Output::Contact(at) => {
-                self.deps.contact.write(at);
+            Output::Contact(contact) => {
+                self.deps.contact.write(&contact);
                 if let Some(network) = &self.deps.config.network {
                     network.set_servers(self.deps.supervisor.servers());
                 }

@@ -55,6 +55,8 @@ pub struct Attempts {
     deadlines: BTreeSet<(BootTime, AttemptHandle)>,
     /// The disconnect timeouts of live attempts.
     disconnect_timeouts: BTreeSet<(Millis, AttemptHandle)>,
+    /// The live attempts whose disconnect timeout has expired, and when it did. They are in neither of the above.
+    expired: BTreeMap<AttemptHandle, BootTime>,
 }
 
 impl Attempt {
@@ -101,7 +103,14 @@ impl Attempt {
         self.state.started.map(|(_, boot)| boot + timeout)
     }
 
-    fn disconnect_timeout(&self) -> Option<Millis> {
+    /// Returns true if the attempt is frozen when its disconnect timeout expires. One that has not started has no work
+    /// to lose, and must not start later.
+    pub(super) fn is_freezable(&self) -> bool {
+        self.state.started.is_some()
+            && self.launch.as_ref().is_some_and(|launch| launch.freeze_limit.is_some())
+    }
+
+    pub(super) fn disconnect_timeout(&self) -> Option<Millis> {
         self.launch.as_ref()?.disconnect_timeout
     }
 }
@@ -222,26 +231,51 @@ impl Attempts {
         self.ages.range(first..=last).map(|&(_, at, attempt)| (at, attempt))
     }
 
-    /// Returns the timeout deadlines of live attempts that are not already stopping, earliest first.
+    /// Returns the timeout deadlines of live attempts that are neither stopping nor frozen, earliest first.
     pub fn deadlines(&self) -> impl Iterator<Item = (BootTime, AttemptHandle)> {
         self.deadlines.iter().copied()
     }
 
-    /// Returns the disconnect timeouts of live attempts that are not already stopping, shortest first.
+    /// Returns the disconnect timeouts of live attempts that have not expired, shortest first.
     pub fn disconnect_timeouts(&self) -> impl Iterator<Item = (Millis, AttemptHandle)> {
         self.disconnect_timeouts.iter().copied()
     }
 
+    /// Returns the live attempts whose disconnect timeout has expired, and when it did.
+    pub fn expired(&self) -> impl Iterator<Item = (AttemptHandle, BootTime)> {
+        self.expired.iter().map(|(handle, at)| (*handle, *at))
+    }
+
+    /// Returns when a live attempt's disconnect timeout expired, unless a leader has confirmed the attempt since.
+    pub fn expired_at(&self, handle: AttemptHandle) -> Option<BootTime> {
+        self.expired.get(&handle).copied()
+    }
+
+    pub(super) fn set_expired(&mut self, handle: AttemptHandle, at: Option<BootTime>) {
+        let Some(attempt) = self.tracked.remove(&handle) else { return };
+        self.remove_from_indexes(handle, &attempt);
+        match at {
+            Some(at) => self.expired.insert(handle, at),
+            None => self.expired.remove(&handle),
+        };
+        self.add_to_indexes(handle, &attempt);
+        self.tracked.insert(handle, attempt);
+    }
+
     fn add_to_indexes(&mut self, handle: AttemptHandle, attempt: &Attempt) {
         if !attempt.is_live() {
+            self.expired.remove(&handle);
             return;
         }
         self.live += 1;
         self.starting += usize::from(attempt.state.started.is_none());
+        if self.expired.contains_key(&handle) {
+            return;
+        }
+
+        self.disconnect_timeouts.extend(attempt.disconnect_timeout().map(|timeout| (timeout, handle)));
         if !attempt.stopping {
             self.deadlines.extend(attempt.deadline().map(|deadline| (deadline, handle)));
-            self.disconnect_timeouts
-                .extend(attempt.disconnect_timeout().map(|disconnect_timeout| (disconnect_timeout, handle)));
         }
     }
 

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use berth_executors::executor::Event;
+use berth_executors::executor::{Contact, Event};
 use berth_types::id::{AttemptHandle, JournalId};
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{HealthStatus, NodeFacts};
 
-use crate::clock::BootTime;
 use crate::effect::runner::Paths;
 use crate::effect::{Effect, EffectResult};
 use crate::protocol::{FromAgent, HighestFence, ToAgent};
@@ -86,8 +85,8 @@ pub enum Output {
     Welcomed { session: SessionId, fence: HighestFence },
     /// Closes a connection. Further messages from it are ignored, and no `Disconnected` is required.
     Close { session: SessionId },
-    /// Writes the time of the last server contact to the file that shims read.
-    Contact(BootTime),
+    /// Writes the contact file that shims read.
+    Contact(Contact),
     /// Starts the health checks of a service's attempt. Their results arrive as [`Input::Health`].
     StartChecks(AttemptHandle),
     /// Stops them, because the attempt has finished.

@@ -153,8 +153,18 @@ impl Supervisor {
     }
 
     /// Asks an attempt to stop. Only the first request's cause is recorded.
-    fn stop(&mut self, handle: AttemptHandle, grace: Millis, cause: StopCause, out: &mut Vec<Output>) {
+    pub(super) fn stop(
+        &mut self,
+        handle: AttemptHandle,
+        grace: Millis,
+        cause: StopCause,
+        out: &mut Vec<Output>,
+    ) {
         let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.is_live()) else { return };
+        // A frozen attempt must not run again, not even to clean up, because its successor may be running.
+        let is_frozen = attempt.is_freezable() && self.attempts.expired_at(handle).is_some();
+        let grace = if is_frozen { Millis(0) } else { grace };
+
         attempt.span(handle).in_scope(|| tracing::debug!(?cause, grace_ms = grace.0, "stopping attempt"));
         let name = attempt.name.clone();
         let mut state = attempt.state;

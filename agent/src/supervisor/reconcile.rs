@@ -101,29 +101,12 @@ fn first_action(attempts: &Attempts, assignment: Assignment) -> Action {
     }
 }
 
-/// Returns stop actions for attempts that have timed out, or whose disconnect timeout has expired since the
-/// last `contact` with the servers.
-pub fn overdue(attempts: &Attempts, now: BootTime, contact: BootTime) -> Vec<Action> {
-    let timed_out = attempts
-        .deadlines()
-        .take_while(|(deadline, _)| *deadline <= now)
-        .map(|(_, attempt)| (attempt, StopCause::TimedOut));
-    let disconnected = attempts
-        .disconnect_timeouts()
-        .take_while(|(timeout, _)| contact + *timeout <= now)
-        .map(|(_, attempt)| (attempt, StopCause::Disconnected));
-    let mut seen = BTreeSet::new();
+/// Returns stop actions for attempts that have timed out.
+pub fn overdue(attempts: &Attempts, now: BootTime) -> Vec<Action> {
+    let timed_out = attempts.deadlines().take_while(|(deadline, _)| *deadline <= now);
+    let cause = StopCause::TimedOut;
     timed_out
-        .chain(disconnected)
-        .filter(|(attempt, _)| seen.insert(*attempt))
-        .map(|(attempt, cause)| {
-            let launch = attempts.get(attempt).and_then(|attempt| attempt.launch.as_ref());
-            let grace = match cause {
-                StopCause::Disconnected => launch.map_or(Millis(0), |launch| launch.disconnect_grace()),
-                _ => stop_grace(attempts, attempt),
-            };
-            Action::Stop { attempt, grace, cause }
-        })
+        .map(|(_, attempt)| Action::Stop { attempt, grace: stop_grace(attempts, attempt), cause })
         .collect()
 }
 

@@ -109,6 +109,11 @@ impl Session {
         matches!(self.state, State::Open { .. }).then_some(self.id)
     }
 
+    /// Returns true if the session is open, and the leader has sent the full desired state in it.
+    pub fn has_desired_state(&self) -> bool {
+        matches!(self.state, State::Open { full: true, .. })
+    }
+
     /// Returns true if `id` is the current connection.
     pub fn is_current(&self, id: SessionId) -> bool {
         self.id == id && !matches!(self.state, State::Waiting { .. })

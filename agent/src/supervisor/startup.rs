@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_executors::executor::{AttemptResult, Launch, PublishedPort, Recovered};
+use berth_executors::executor::{AttemptResult, Contact, Launch, PublishedPort, Recovered};
 use berth_types::command::AttemptUpdate;
 use berth_types::id::AttemptHandle;
 use berth_types::job_spec::ExecutorKind;
@@ -95,10 +95,10 @@ impl<D: Disk> Recovery<D> {
     pub fn resume(
         self,
         found: Vec<Recovered>,
-        contact: Option<BootTime>,
+        contact: Option<Contact>,
         now: Now,
     ) -> (Supervisor, Journal<D>) {
-        let since = contact.unwrap_or(now.boot);
+        let since = contact.as_ref().map_or(now.boot, |contact| BootTime(contact.at_ms));
         let session = Session::new(self.config.servers.clone(), self.config.seed, now.boot, since);
         let mut supervisor = Supervisor {
             config: self.config,
@@ -146,6 +146,7 @@ impl<D: Disk> Recovery<D> {
             // `on_finished` only removes abandoned attempts, and there are none this early in startup.
             supervisor.on_finished(attempt, end, now, &mut outputs);
         }
+        supervisor.recover_expired(now.boot, &mut outputs);
         supervisor.startup_outputs = outputs;
         (supervisor, self.journal)
     }

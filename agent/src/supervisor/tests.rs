@@ -21,6 +21,7 @@ use crate::supervisor::retention::Retention;
 use crate::supervisor::session::SessionId;
 
 mod crashes;
+mod freezing;
 mod sessions;
 
 const DAY: Millis = Millis(86_400_000);
@@ -47,9 +48,6 @@ fn config() -> Config {
 struct Harness {
     supervisor: Option<Supervisor>,
     runner: Option<EffectRunner<SimulatedDisk>>,
-    /// The last server contact time, as stored in the contact file. That file is on tmpfs and survives until
-    /// a reboot.
-    contact: Option<BootTime>,
     /// If true, effects are held back, as with a hung disk.
     stalled: bool,
     effects: Vec<Effect>,
@@ -79,7 +77,6 @@ impl Harness {
         let mut harness = Harness {
             supervisor: None,
             runner: None,
-            contact: None,
             stalled: false,
             effects: Vec::new(),
             events: sync_channel(1).1,
@@ -113,7 +110,7 @@ impl Harness {
         let paths = config.paths.clone();
         let opened = Recovery::open(config, disk)?;
         let found = executor.recover(opened.launches(ExecutorKind::Fake));
-        let (supervisor, journal) = opened.resume(found, self.contact, self.now());
+        let (supervisor, journal) = opened.resume(found, self.world.contact(), self.now());
         self.supervisor = Some(supervisor);
         self.runner = Some(EffectRunner::new(journal, vec![Box::new(executor)], paths));
         self.input(Input::Tick)
@@ -131,7 +128,6 @@ impl Harness {
     fn reboot(&mut self) {
         self.world.reboot();
         self.boot_id = "the next boot".into();
-        self.contact = None;
     }
 
     fn supervisor(&mut self) -> &mut Supervisor {
@@ -202,7 +198,7 @@ impl Harness {
                 }
             }
             Output::StartChecks(_) | Output::StopChecks(_) => {}
-            Output::Contact(at) => self.contact = Some(at),
+            Output::Contact(contact) => self.world.write_contact(contact, self.now().boot),
             Output::Effect(Effect::KillOrphan { kind, name }) => self.killed.push((kind, name)),
             Output::Effect(effect) => self.effects.push(effect),
         }

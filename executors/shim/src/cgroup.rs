@@ -136,6 +136,16 @@ impl CgroupSet {
         }
     }
 
+    /// Returns true if the cgroup has been told to freeze.
+    pub fn is_frozen(&self) -> bool {
+        let (file, thawed) = match (&self.unified, self.v1.get("freezer")) {
+            (Some(unified), _) => (unified.join("cgroup.freeze"), "0"),
+            (None, Some(freezer)) => (freezer.join("freezer.state"), "THAWED"),
+            (None, None) => return false,
+        };
+        read_small(&file).is_ok_and(|state| state.trim() != thawed)
+    }
+
     /// Reads the counters. Unreadable counters are reported as zero.
     pub fn usage(&self) -> Usage {
         let memory = self.memory();

@@ -6,9 +6,14 @@
 //! that time is in the future, and it moves backward if the window ends early. A shim reads the file when the
 //! timeout appears to have expired, and periodically while the time is in the future. A restarted agent
 //! writes the same file.
+//!
+//! A task with a freeze limit is frozen when its timeout expires, and thawed once the file gives it a new deadline
+//! (`docs/adr/0176`).
 
+use std::io;
 use std::time::{Duration, Instant};
 
+use crate::cgroup::CgroupSet;
 use crate::clock;
 use crate::record::{Contact, DisconnectSpec, Record};
 
@@ -23,14 +28,30 @@ const SLEEP_MAX: Duration = Duration::from_secs(10);
 /// Delay before rereading an unreadable file, which may be in the middle of a write.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(50);
 const READ_RETRIES: u32 = 20;
+/// Interval at which the contact file is read while the task is frozen.
+const THAW_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl DisconnectSpec {
+    /// Returns the time until which the task may run, in milliseconds since boot.
+    pub fn deadline_ms(&self, contact: &Contact) -> u64 {
+        contact.expired.get(&self.attempt).copied().unwrap_or_else(|| self.deadline_after(contact.at_ms))
+    }
+
+    fn deadline_after(&self, contact_ms: u64) -> u64 {
+        contact_ms.saturating_add(self.timeout_ms).saturating_add(SLACK_MS)
+    }
+}
 
 /// The disconnect timeout of a running task.
 #[derive(Debug)]
 pub(crate) struct DisconnectTimeout {
     spec: DisconnectSpec,
     boot_id: String,
-    /// Time of the last known contact with the servers, in milliseconds since boot.
-    contact_ms: u64,
+    /// The task's cgroups. Without them, it cannot be frozen.
+    cgroups: CgroupSet,
+    is_frozen: bool,
+    /// The time until which the task may run, in milliseconds since boot.
+    deadline_ms: u64,
     /// Number of consecutive failed reads.
     failed_reads: u32,
     next_check: Instant,
@@ -39,35 +60,53 @@ pub(crate) struct DisconnectTimeout {
 impl DisconnectTimeout {
     /// Creates a timeout that counts from the last contact with the servers, not from now, because the launch
     /// may have been queued for a long time. If the contact file is unreadable, counts from now.
-    pub(crate) fn new(spec: DisconnectSpec, boot_id: String) -> DisconnectTimeout {
-        let mut timeout =
-            DisconnectTimeout { spec, boot_id, contact_ms: 0, failed_reads: 0, next_check: Instant::now() };
-        timeout.contact_ms = timeout.read_contact().unwrap_or_else(clock::boot_ms);
+    pub(crate) fn new(spec: DisconnectSpec, boot_id: String, cgroups: CgroupSet) -> DisconnectTimeout {
+        let deadline_ms =
+            read_deadline(&spec, &boot_id).unwrap_or_else(|| spec.deadline_after(clock::boot_ms()));
+        let next_check = Instant::now();
+        DisconnectTimeout {
+            spec,
+            boot_id,
+            cgroups,
+            is_frozen: false,
+            deadline_ms,
+            failed_reads: 0,
+            next_check,
+        }
+    }
+
+    /// Like [`DisconnectTimeout::new`], for a task that another process may have frozen.
+    pub(crate) fn take_over(spec: DisconnectSpec, boot_id: String, cgroups: CgroupSet) -> DisconnectTimeout {
+        let mut timeout = DisconnectTimeout::new(spec, boot_id, cgroups);
+        if timeout.cgroups.is_frozen() {
+            timeout.is_frozen = true;
+            // An unreadable contact file must not thaw the task.
+            timeout.deadline_ms = clock::boot_ms();
+        }
         timeout
     }
 
-    /// Reads the time of the last server contact during the current boot.
-    fn read_contact(&self) -> Option<u64> {
-        let contact = Contact::read(&self.spec.contact).ok().flatten()?;
-        (contact.boot_id == self.boot_id).then_some(contact.at_ms)
-    }
-
-    /// Returns when to call [`DisconnectTimeout::has_expired`] next.
+    /// Returns when to call [`DisconnectTimeout::enforce`] next.
     pub(crate) fn next_check(&self) -> Instant {
         self.next_check
     }
 
-    /// Returns the grace period between the stop signal and SIGKILL after the timeout expires.
-    pub(crate) fn grace(&self) -> Duration {
-        Duration::from_millis(self.spec.grace_ms)
+    pub(crate) fn is_frozen(&self) -> bool {
+        self.is_frozen
     }
 
-    pub(crate) fn has_expired(&mut self) -> bool {
+    /// Returns the grace period between the stop signal and SIGKILL. A frozen task gets none, because it must not run.
+    pub(crate) fn grace(&self) -> Duration {
+        if self.is_frozen { Duration::ZERO } else { Duration::from_millis(self.spec.grace_ms) }
+    }
+
+    /// Freezes or thaws the task if that is due. Returns true if the caller must stop it.
+    pub(crate) fn enforce(&mut self) -> bool {
         let now = Instant::now();
         if now < self.next_check {
             return false;
         }
-        match self.time_to_next_check(clock::boot_ms()) {
+        match self.enforce_at(clock::boot_ms()) {
             Some(delay) => {
                 self.next_check = now + delay;
                 false
@@ -76,12 +115,13 @@ impl DisconnectTimeout {
         }
     }
 
-    /// Returns the delay until the next check, or `None` if the timeout has expired.
-    fn time_to_next_check(&mut self, now_ms: u64) -> Option<Duration> {
-        if self.deadline_ms() <= now_ms || self.contact_ms > now_ms {
-            match self.read_contact() {
-                Some(contact_ms) => {
-                    self.contact_ms = contact_ms;
+    /// Returns the delay until the next check, or `None` if the task must be stopped.
+    fn enforce_at(&mut self, now_ms: u64) -> Option<Duration> {
+        let is_in_maintenance = self.deadline_ms > self.spec.deadline_after(now_ms);
+        if self.deadline_ms <= now_ms || is_in_maintenance {
+            match read_deadline(&self.spec, &self.boot_id) {
+                Some(deadline_ms) => {
+                    self.deadline_ms = deadline_ms;
                     self.failed_reads = 0;
                 }
                 None if self.failed_reads < READ_RETRIES => {
@@ -91,40 +131,115 @@ impl DisconnectTimeout {
                 None => {}
             }
         }
-        let remaining = self.deadline_ms().checked_sub(now_ms).filter(|remaining| *remaining > 0)?;
-        Some(Duration::from_millis(remaining).min(SLEEP_MAX))
+
+        if now_ms < self.deadline_ms {
+            self.set_frozen(false).ok()?;
+            return Some(Duration::from_millis(self.deadline_ms - now_ms).min(SLEEP_MAX));
+        }
+
+        let freeze_limit_ms = self.spec.freeze_limit_ms?;
+        self.set_frozen(true).ok()?;
+        (now_ms - self.deadline_ms < freeze_limit_ms).then_some(THAW_CHECK_INTERVAL)
     }
 
-    fn deadline_ms(&self) -> u64 {
-        self.contact_ms.saturating_add(self.spec.timeout_ms).saturating_add(SLACK_MS)
+    fn set_frozen(&mut self, is_frozen: bool) -> io::Result<()> {
+        // Freezing is repeated, in case a container engine has thawed the cgroup.
+        if is_frozen || self.is_frozen {
+            self.cgroups.freeze(is_frozen)?;
+            self.is_frozen = is_frozen;
+        }
+        Ok(())
     }
+}
+
+/// Returns `None` if the contact file is unreadable, or is from another boot.
+fn read_deadline(spec: &DisconnectSpec, boot_id: &str) -> Option<u64> {
+    let contact = Contact::read(&spec.contact).ok().flatten()?;
+    (contact.boot_id == boot_id).then(|| spec.deadline_ms(&contact))
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::path::Path;
 
     use super::*;
 
     const BOOT: &str = "this boot";
 
     fn contact(at_ms: u64, boot_id: &str) -> Vec<u8> {
-        Contact { at_ms, boot_id: boot_id.to_owned() }.encode()
+        Contact::new(at_ms, boot_id.to_owned()).encode()
+    }
+
+    /// Returns the spec of attempt 1, which is never frozen.
+    pub(super) fn stopping_spec(timeout_ms: u64, grace_ms: u64, contact: &Path) -> DisconnectSpec {
+        DisconnectSpec {
+            attempt: 1,
+            timeout_ms,
+            freeze_limit_ms: None,
+            grace_ms,
+            contact: contact.to_owned(),
+        }
+    }
+
+    pub(super) fn without_cgroups(spec: DisconnectSpec) -> DisconnectTimeout {
+        DisconnectTimeout::new(spec, BOOT.to_owned(), CgroupSet::default())
+    }
+
+    /// Returns a timeout that expires at 6 s, and whose freeze limit is a minute.
+    fn freezing(file: &Path, cgroups: CgroupSet) -> DisconnectTimeout {
+        fs::write(file, contact(0, BOOT)).unwrap();
+        let spec = DisconnectSpec { freeze_limit_ms: Some(60_000), ..stopping_spec(5_000, 2_000, file) };
+        DisconnectTimeout::new(spec, BOOT.to_owned(), cgroups)
+    }
+
+    #[test]
+    fn freezes_until_confirmed_or_until_the_limit_on_both_cgroup_versions() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("contact");
+        let v1 = CgroupSet { unified: None, v1: [("freezer".to_owned(), dir.path().into())].into() };
+        let v2 = CgroupSet { unified: Some(dir.path().into()), ..CgroupSet::default() };
+        for cgroups in [v1, v2] {
+            let mut timeout = freezing(&file, cgroups.clone());
+            let mut is_frozen_at = |now_ms| timeout.enforce_at(now_ms).map(|_| cgroups.is_frozen());
+            assert_eq!(is_frozen_at(5_999), Some(false));
+            assert_eq!(is_frozen_at(6_000), Some(true));
+
+            let unconfirmed =
+                Contact { expired: [(1, 5_000)].into(), ..Contact::new(20_000, BOOT.to_owned()) };
+            fs::write(&file, unconfirmed.encode()).unwrap();
+            assert_eq!(is_frozen_at(20_000), Some(true));
+
+            fs::write(&file, Contact { expired: [(2, 5_000)].into(), ..unconfirmed }.encode()).unwrap();
+            assert_eq!(is_frozen_at(21_000), Some(false));
+
+            assert_eq!(is_frozen_at(85_999), Some(true));
+            assert_eq!(is_frozen_at(86_000), None);
+            assert!(cgroups.is_frozen());
+            assert_eq!(timeout.grace(), Duration::ZERO);
+        }
+    }
+
+    #[test]
+    fn task_that_cannot_be_frozen_is_stopped_with_its_grace_period() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut timeout = freezing(&dir.path().join("contact"), CgroupSet::default());
+        assert_eq!(timeout.enforce_at(6_000), None);
+        assert_eq!(timeout.grace(), Duration::from_secs(2));
     }
 
     #[test]
     fn expires_relative_to_latest_contact() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("contact");
-        let spec = DisconnectSpec { timeout_ms: 5_000, grace_ms: 0, contact: file.clone() };
-        let mut timeout =
-            DisconnectTimeout { contact_ms: 1_000, ..DisconnectTimeout::new(spec, BOOT.to_owned()) };
+        let spec = stopping_spec(5_000, 0, &file);
+        let mut timeout = DisconnectTimeout { deadline_ms: 7_000, ..without_cgroups(spec) };
         fs::write(&file, contact(1_000, BOOT)).unwrap();
-        assert_eq!(timeout.time_to_next_check(1_000), Some(Duration::from_secs(6)));
+        assert_eq!(timeout.enforce_at(1_000), Some(Duration::from_secs(6)));
         fs::write(&file, contact(6_800, BOOT)).unwrap();
-        assert_eq!(timeout.time_to_next_check(7_000), Some(Duration::from_millis(5_800)));
-        assert_eq!(timeout.time_to_next_check(12_799), Some(Duration::from_millis(1)));
-        assert_eq!(timeout.time_to_next_check(12_800), None);
+        assert_eq!(timeout.enforce_at(7_000), Some(Duration::from_millis(5_800)));
+        assert_eq!(timeout.enforce_at(12_799), Some(Duration::from_millis(1)));
+        assert_eq!(timeout.enforce_at(12_800), None);
     }
 
     #[test]
@@ -132,32 +247,26 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("contact");
         fs::write(&file, contact(7_200_000, BOOT)).unwrap();
-        let spec = DisconnectSpec { timeout_ms: 5_000, grace_ms: 0, contact: file.clone() };
-        let mut timeout = DisconnectTimeout::new(spec, BOOT.to_owned());
-        assert_eq!(
-            timeout.time_to_next_check(1_000),
-            Some(SLEEP_MAX),
-            "the maintenance window lasts two hours"
-        );
+        let spec = stopping_spec(5_000, 0, &file);
+        let mut timeout = without_cgroups(spec);
+        assert_eq!(timeout.enforce_at(1_000), Some(SLEEP_MAX), "the maintenance window lasts two hours");
         fs::write(&file, contact(2_000, BOOT)).unwrap();
-        assert_eq!(timeout.time_to_next_check(7_999), Some(Duration::from_millis(1)));
-        assert_eq!(timeout.time_to_next_check(8_000), None);
+        assert_eq!(timeout.enforce_at(7_999), Some(Duration::from_millis(1)));
+        assert_eq!(timeout.enforce_at(8_000), None);
     }
 
     #[test]
     fn retries_torn_read_but_expires_if_file_stays_unreadable() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("contact");
-        let spec = DisconnectSpec { timeout_ms: 5_000, grace_ms: 0, contact: file.clone() };
-        let mut timeout =
-            DisconnectTimeout { contact_ms: 0, ..DisconnectTimeout::new(spec, BOOT.to_owned()) };
+        let spec = stopping_spec(5_000, 0, &file);
+        let mut timeout = DisconnectTimeout { deadline_ms: 6_000, ..without_cgroups(spec) };
         fs::write(&file, &contact(5_500, BOOT)[..30]).unwrap();
-        assert_eq!(timeout.time_to_next_check(6_000), Some(READ_RETRY_DELAY));
+        assert_eq!(timeout.enforce_at(6_000), Some(READ_RETRY_DELAY));
         fs::write(&file, contact(5_500, BOOT)).unwrap();
-        assert_eq!(timeout.time_to_next_check(6_050), Some(Duration::from_millis(5_450)));
+        assert_eq!(timeout.enforce_at(6_050), Some(Duration::from_millis(5_450)));
         fs::write(&file, contact(11_000, "another boot")).unwrap();
-        let retries =
-            (0..100).take_while(|retry| timeout.time_to_next_check(12_000 + retry).is_some()).count();
+        let retries = (0..100).take_while(|retry| timeout.enforce_at(12_000 + retry).is_some()).count();
         assert_eq!(retries, 20);
     }
 }

@@ -30,6 +30,7 @@ use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout, pipe2, write};
 use serde::{Deserialize, Serialize};
 
+use crate::cgroup::CgroupSet;
 use crate::disconnect::DisconnectTimeout;
 use crate::record::{FailureSource, FileSpec, LaunchSpec};
 use crate::sandbox::container::{Reservation, ports};
@@ -508,8 +509,11 @@ fn wait_for_files(failure: &OwnedFd, spec: &LaunchSpec, control: &mut Server) ->
     if spec.container().is_none() && !spec.files.iter().any(FileSpec::is_download) {
         return None;
     }
-    let mut timeout =
-        spec.disconnect_timeout.clone().map(|timeout| DisconnectTimeout::new(timeout, spec.boot_id.clone()));
+    // A task that has not started has no work to lose, so it is not frozen.
+    let mut timeout = spec
+        .disconnect_timeout
+        .clone()
+        .map(|timeout| DisconnectTimeout::new(timeout, spec.boot_id.clone(), CgroupSet::default()));
     let mut fds = [PollFd::new(failure.as_fd(), PollFlags::POLLIN)];
     while poll(&mut fds, POLL_INTERVAL_MS).is_ok_and(|ready| ready == 0) {
         let mut stopped = false;
@@ -523,7 +527,7 @@ fn wait_for_files(failure: &OwnedFd, spec: &LaunchSpec, control: &mut Server) ->
         if stopped {
             return Some("the task was stopped while its files were downloading");
         }
-        if timeout.as_mut().is_some_and(DisconnectTimeout::has_expired) {
+        if timeout.as_mut().is_some_and(DisconnectTimeout::enforce) {
             return Some("the disconnect timeout expired while the task's files were downloading");
         }
     }

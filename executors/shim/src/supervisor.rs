@@ -102,13 +102,20 @@ pub(crate) struct Supervisor<'a> {
     next_periodic_check: Option<Instant>,
     /// The task was stopped because its disconnect timeout expired.
     disconnected: bool,
+    /// When the task was frozen, if it has not been thawed since.
+    frozen_since: Option<Instant>,
     /// The exit status of the shim's child.
     exit_status: Option<ExitStatus>,
     buffer: Vec<u8>,
 }
 
 fn disconnect_timeout_of(spec: &LaunchSpec) -> Option<DisconnectTimeout> {
-    spec.disconnect_timeout.clone().map(|timeout| DisconnectTimeout::new(timeout, spec.boot_id.clone()))
+    let timeout = spec.disconnect_timeout.clone()?;
+    Some(DisconnectTimeout::new(timeout, spec.boot_id.clone(), spec.cgroups.clone()))
+}
+
+fn start_watchdog(spec: &LaunchSpec, termination: &Termination) -> Option<Watchdog> {
+    Some(Watchdog::start(disconnect_timeout_of(spec)?, termination.processes().clone()))
 }
 
 fn processes_of(spec: &LaunchSpec, task: &Task) -> TaskProcesses {
@@ -161,6 +168,7 @@ impl<'a> Supervisor<'a> {
             is_preparing: false,
             next_periodic_check: None,
             disconnected: false,
+            frozen_since: None,
             exit_status: None,
             buffer: vec![0; INITIAL_BUFFER_BYTES],
         };
@@ -193,6 +201,7 @@ impl<'a> Supervisor<'a> {
     fn leaves_slot_usable(&self) -> bool {
         // The helper of a `berth exec` session could still start a process in the namespaces.
         self.is_clean()
+            && self.frozen_since.is_none()
             && !self.termination.is_stopping()
             && !self.termination.was_status_queried()
             && !self.watchdog.as_ref().is_some_and(Watchdog::has_fired)
@@ -245,11 +254,7 @@ impl<'a> Supervisor<'a> {
                 self.stop_with = None;
                 self.termination.stop(ORPHAN_GRACE);
             }
-            if let Some(timeout) = self.timeout.take_if(DisconnectTimeout::has_expired) {
-                self.watchdog.iter().for_each(Watchdog::mark_stop_requested);
-                self.disconnected = !self.termination.is_stopping();
-                self.termination.stop(timeout.grace());
-            }
+            self.enforce_disconnect_timeout();
             if self.next_periodic_check.is_some_and(|at| Instant::now() >= at) {
                 let _ = self.periodic_check();
             }
@@ -261,10 +266,40 @@ impl<'a> Supervisor<'a> {
         }
     }
 
+    fn enforce_disconnect_timeout(&mut self) {
+        let Some(timeout) = &mut self.timeout else { return };
+        // A frozen task cannot use the grace period of another stop request.
+        let must_stop = timeout.enforce() || (timeout.is_frozen() && self.termination.is_stopping());
+        let grace = timeout.grace();
+
+        if timeout.is_frozen() {
+            self.frozen_since.get_or_insert_with(Instant::now);
+        } else if let Some(since) = self.frozen_since.take() {
+            // The write to the log may block.
+            if self.watchdog.is_none() && !self.is_preparing && self.exit_status.is_none() {
+                self.watchdog = start_watchdog(self.spec, &self.termination);
+            }
+            let seconds = since.elapsed().as_secs();
+            self.log(&format!(
+                "the task was frozen for {seconds}s, while its node could not reach the servers"
+            ));
+        }
+
+        if must_stop {
+            self.timeout = None;
+            self.watchdog.iter().for_each(Watchdog::mark_stop_requested);
+            self.disconnected = !self.termination.is_stopping();
+            self.termination.stop(grace);
+        }
+    }
+
     /// Runs until the task has exited, its processes are gone and its output is in the log.
     pub(crate) fn run(&mut self) -> TaskResult {
         self.timeout = (!self.has_finished()).then(|| disconnect_timeout_of(self.spec)).flatten();
         self.event_loop(None);
+        // A frozen task cannot fail by itself.
+        self.disconnected |= self.frozen_since.is_some() && !self.termination.is_stopping();
+
         // Kill leftover processes before draining the output, so that they cannot hold the pipes open.
         if !self.leaves_slot_usable() {
             self.init = None;
@@ -420,8 +455,7 @@ impl<'a> Supervisor<'a> {
                 Ok(0) => output.pipe = None,
                 Ok(count) => {
                     if self.watchdog.is_none() && !self.is_preparing && is_running {
-                        self.watchdog = disconnect_timeout_of(self.spec)
-                            .map(|timeout| Watchdog::start(timeout, self.termination.processes().clone()));
+                        self.watchdog = start_watchdog(self.spec, &self.termination);
                     }
                     output.log.write(&self.buffer[..count]);
                     if output.stream == Stream::Stdout {
@@ -448,7 +482,7 @@ impl<'a> Supervisor<'a> {
     /// namespace but no cgroup needs no killing, because the namespace is empty once its init has died.
     fn kill_remaining(&mut self) -> bool {
         // After a write to `cgroup.kill`, some kernels also kill processes that are later cloned into the cgroup.
-        if self.is_preparing && self.spec.namespaces {
+        if self.is_preparing && self.spec.namespaces && self.frozen_since.is_none() {
             return true;
         }
         if !self.spec.cgroups.is_empty() {

@@ -6,6 +6,8 @@
 use std::fs;
 use std::path::Path;
 
+use berth_shim::cgroup::CgroupSet;
+
 use super::tenants::host_pids;
 use super::{Error, Mode, Mounts, controllers};
 use crate::networks::run_tool;
@@ -44,4 +46,44 @@ pub(crate) fn limit_slice() -> Result<String, Error> {
     let limit = format!("TasksMax={}", total_pids_max());
     run_tool("systemctl", &["set-property", "--runtime", SLICE, &limit], "").map_err(Error::Unavailable)?;
     Ok(SLICE.to_owned())
+}
+
+/// Returns the cgroup through which the container `id` can be frozen, given the `/proc/<pid>/cgroup` of its init.
+///
+/// Only a path with the container's ID counts. In a hierarchy that the engine does not manage, the container shares the
+/// engine's own cgroup.
+pub(crate) fn find_freezer(mounts: &Mounts, memberships: &str, id: &str) -> CgroupSet {
+    let path_in = |controller: &str| {
+        memberships.lines().find_map(|line| {
+            let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+            let is_match = controllers.split(',').any(|name| name == controller) && path.contains(id);
+            is_match.then_some(path)
+        })
+    };
+
+    let mut cgroups = CgroupSet::default();
+    if let Some((mount, path)) = mounts.unified.as_ref().zip(path_in("")) {
+        cgroups.unified = Some(mount.join(path));
+    } else if let Some((mount, path)) = mounts.v1.get("freezer").zip(path_in("freezer")) {
+        cgroups.v1.insert("freezer".to_owned(), mount.join(path));
+    }
+    cgroups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn freezes_only_a_cgroup_of_the_container_itself() {
+        let v1 = [("freezer".to_owned(), "/v1".into())].into();
+        let mounts = Mounts { unified: Some("/v2".into()), v1, ..Mounts::default() };
+        for (memberships, expected) in [
+            ("0::/a.slice/docker-c0ffee.scope\n", Some("/v2/a.slice/docker-c0ffee.scope")),
+            ("6:freezer:/a/c0ffee\n0::/containerd.service\n", Some("/v1/a/c0ffee")),
+            ("7:pids:/a/c0ffee\n6:freezer:/\n0::/\n", None),
+        ] {
+            assert_eq!(find_freezer(&mounts, memberships, "c0ffee").paths().next(), expected.map(Path::new));
+        }
+    }
 }

@@ -152,7 +152,7 @@ impl Attempt {
                     self.stopped = true;
                     self.container_record(started_at).update(&self.launch.dir);
                 }
-                match signal(&self.shared.engine, &self.container, STOP_REQUEST).await {
+                match self.request_stop().await {
                     SignalOutcome::Delivered => delivered = requested,
                     SignalOutcome::NotRunning if delivered.is_none() => {
                         (self.stopped, delivered) = (false, requested)
@@ -187,6 +187,15 @@ impl Attempt {
                 changed = stop_request.changed() => if changed.is_err() { pending::<()>().await },
             }
         }
+    }
+
+    /// Asks the container's init to stop the task. A frozen container is killed instead.
+    async fn request_stop(&self) -> SignalOutcome {
+        let timeouts = self.shared.config.disconnect_timeouts.as_ref();
+        if timeouts.is_some_and(|timeouts| timeouts.kill_if_frozen(&self.container)) {
+            return SignalOutcome::Delivered;
+        }
+        signal(&self.shared.engine, &self.container, STOP_REQUEST).await
     }
 
     /// Inspects a killed container again, because the engine can report an OOM kill after the exit.

@@ -4,11 +4,15 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
+use berth_shim::cgroup::CgroupSet;
 use berth_shim::disconnect::containers::{self, MONITOR_FLAG};
 use berth_shim::process::Process;
 use berth_shim::record::{ContainerTimeout, Record};
 
+use crate::cgroups::Mounts;
+use crate::cgroups::containers::find_freezer;
 use crate::executor::Launch;
 
 /// Configuration of the process that enforces disconnect timeouts.
@@ -22,12 +26,32 @@ pub struct DisconnectConfig {
 
 impl DisconnectConfig {
     /// Writes the file that records a container's disconnect timeout. Called before the container starts, and
-    /// again once its init process is known.
-    pub(super) fn register(&self, launch: &Launch, container: &str, init: Option<Process>) -> io::Result<()> {
-        let Some(order) = launch.disconnect_spec() else { return Ok(()) };
-        let disconnect_timeout =
-            ContainerTimeout { container: container.to_owned(), dir: launch.dir.clone(), init, spec: order };
-        disconnect_timeout.write_atomically(&containers::timeout_file(&self.dir, container))
+    /// again once its init process and its cgroups are known.
+    pub(super) fn register(
+        &self,
+        launch: &Launch,
+        container: &str,
+        init: Option<Process>,
+        cgroups: CgroupSet,
+    ) -> io::Result<()> {
+        let Some(spec) = launch.disconnect_spec() else { return Ok(()) };
+        let record = ContainerTimeout {
+            container: container.to_owned(),
+            dir: launch.dir.clone(),
+            init,
+            cgroups,
+            spec,
+        };
+        record.write_atomically(&containers::timeout_file(&self.dir, container))
+    }
+
+    /// Kills a container if it is frozen, and returns true if it was. The engine would let some of its processes run,
+    /// because with cgroup v1 it thaws them after signaling only the init.
+    pub(super) fn kill_if_frozen(&self, container: &str) -> bool {
+        let Ok(Some(record)) = ContainerTimeout::read(&containers::timeout_file(&self.dir, container)) else {
+            return false;
+        };
+        record.cgroups.is_frozen() && record.cgroups.kill(Duration::ZERO).is_ok()
     }
 
     /// Removes the timeout record of an exited container.
@@ -36,6 +60,12 @@ impl DisconnectConfig {
         // longer exists.
         let _ = fs::remove_file(containers::timeout_file(&self.dir, container));
     }
+}
+
+/// Returns the cgroups through which the running container `id` can be frozen. They are empty if it cannot be.
+pub(super) fn freezer_of(id: &str, init: Process) -> CgroupSet {
+    let memberships = fs::read_to_string(format!("/proc/{}/cgroup", init.pid)).unwrap_or_default();
+    find_freezer(&Mounts::read().unwrap_or_default(), &memberships, id)
 }
 
 /// Handle to the process that enforces disconnect timeouts.

@@ -5,9 +5,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use berth_shim::clock;
+use berth_shim::record::{Contact, DisconnectSpec};
 use berth_types::id::AttemptHandle;
 use berth_types::reason::{EndReason, FailureSource};
-use berth_types::time::Timestamp;
+use berth_types::time::{BootTime, Millis, Timestamp};
 
 use crate::executor::{AttemptResult, Event, EventSink, Launch, Program, Recovered};
 
@@ -27,7 +28,8 @@ pub struct World {
 pub struct Execution {
     pub attempt: AttemptHandle,
     pub started: Timestamp,
-    /// Finish time, or `None` while it is running.
+    /// When it last ran, or `None` while it is unfinished. For an attempt that was killed while frozen, this is when
+    /// it was frozen.
     pub ended: Option<Timestamp>,
 }
 
@@ -45,6 +47,8 @@ struct Inner {
     attached: Option<AttachedExecutor>,
     /// Unsent events, at most two per attempt.
     events: VecDeque<Event>,
+    contact: Option<ContactFile>,
+    thaws: u64,
 }
 
 #[derive(Debug)]
@@ -57,13 +61,45 @@ struct AttachedExecutor {
 #[derive(Debug)]
 struct Work {
     started: Timestamp,
-    ends: Timestamp,
+    /// When the work is complete, unless it is frozen first.
+    completes: Timestamp,
+    /// Set if the attempt is frozen when its disconnect timeout expires. Only the agent enforces other timeouts.
+    disconnect: Option<DisconnectSpec>,
+    /// When the attempt is or was frozen, unless the contact file changes.
+    freezes: Timestamp,
     exit_code: i32,
     output: String,
     end: Option<AttemptResult>,
     /// True if the attached executor has started or recovered this attempt, and therefore receives its
     /// result.
     watched: bool,
+}
+
+impl Work {
+    /// Returns when the attempt completes, or is killed at its freeze limit.
+    fn ends(&self) -> Timestamp {
+        match self.disconnect.as_ref().and_then(|spec| spec.freeze_limit_ms) {
+            Some(limit_ms) if self.freezes < self.completes => self.freezes + Millis(limit_ms),
+            Some(_) | None => self.completes,
+        }
+    }
+
+    fn end_reason(&self) -> EndReason {
+        if self.freezes < self.completes {
+            return EndReason::NodeLost;
+        }
+        match self.exit_code {
+            0 => EndReason::Succeeded,
+            code => EndReason::FailedExit(code),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct ContactFile {
+    record: Contact,
+    /// The origin of the record's times.
+    booted: Timestamp,
 }
 
 impl World {
@@ -91,13 +127,39 @@ impl World {
             *time = now.max(*time);
         }
         while let Some(&(ends, attempt)) = inner.ends.first().filter(|(ends, _)| *ends <= now) {
-            let reason = match inner.works.get(&attempt).map_or(0, |work| work.exit_code) {
-                0 => EndReason::Succeeded,
-                code => EndReason::FailedExit(code),
-            };
+            let reason = inner.works.get(&attempt).map_or(EndReason::Succeeded, Work::end_reason);
             inner.finish(attempt, reason, ends);
         }
         inner.flush();
+    }
+
+    /// Writes the contact file, by which attempts are frozen and thawed as their shims would do it. `now` is the time on
+    /// the host's boot clock.
+    pub fn write_contact(&self, record: Contact, now: BootTime) {
+        let running = self.running();
+        let mut inner = self.lock();
+        let booted = Timestamp(inner.time().0.saturating_sub(now.0));
+        inner.contact = Some(ContactFile { record, booted });
+        for attempt in running {
+            inner.follow_contact(attempt);
+        }
+    }
+
+    /// Reads the contact file, which a reboot removes.
+    pub fn contact(&self) -> Option<Contact> {
+        self.lock().contact.as_ref().map(|file| file.record.clone())
+    }
+
+    pub fn frozen(&self) -> Vec<AttemptHandle> {
+        let mut attempts = self.running();
+        let inner = self.lock();
+        attempts.retain(|attempt| inner.works.get(attempt).is_some_and(|work| work.freezes <= inner.time()));
+        attempts
+    }
+
+    /// Returns how many times an attempt was thawed.
+    pub fn thaws(&self) -> u64 {
+        self.lock().thaws
     }
 
     /// Returns the time at which the next attempt is due to finish.
@@ -110,9 +172,10 @@ impl World {
         let mut inner = self.lock();
         let now = inner.time();
         for (_, attempt) in std::mem::take(&mut inner.ends) {
-            inner.works.remove(&attempt);
             inner.record_end(attempt, now);
+            inner.works.remove(&attempt);
         }
+        inner.contact = None;
     }
 
     /// Returns how many times an attempt was started, or 0 if history is disabled.
@@ -159,9 +222,20 @@ impl World {
                 let ends = now + *runs_for;
                 let exit_code = *exit_code;
                 let output = output.clone();
-                let work = Work { started: now, ends, exit_code, output, end: None, watched: true };
+                let disconnect = launch.params.freeze_limit.and_then(|_| launch.disconnect_spec());
+                let work = Work {
+                    started: now,
+                    completes: ends,
+                    disconnect,
+                    freezes: Timestamp::MAX,
+                    exit_code,
+                    output,
+                    end: None,
+                    watched: true,
+                };
                 inner.works.insert(attempt, work);
                 inner.ends.insert((ends, attempt));
+                inner.follow_contact(attempt);
                 if let Some(history) = &mut inner.history {
                     history.push(Execution { attempt, started: now, ended: None });
                 }
@@ -243,13 +317,33 @@ impl Inner {
         self.now.unwrap_or_else(|| Timestamp(clock::wall_ms()))
     }
 
+    /// Gives an unfinished attempt the deadline that the contact file has for it, which may thaw it.
+    fn follow_contact(&mut self, attempt: AttemptHandle) {
+        let now = self.time();
+        let Some(work) = self.works.get_mut(&attempt) else { return };
+        let (Some(spec), Some(contact)) = (&work.disconnect, &self.contact) else { return };
+        let deadline = contact.booted + Millis(spec.deadline_ms(&contact.record));
+        let is_frozen = work.freezes <= now;
+        if is_frozen && deadline <= now {
+            return;
+        }
+
+        self.ends.remove(&(work.ends(), attempt));
+        if is_frozen {
+            work.completes = work.completes + now.since(work.freezes);
+            self.thaws += 1;
+        }
+        work.freezes = deadline.max(now);
+        self.ends.insert((work.ends(), attempt));
+    }
+
     /// Finishes an attempt if it is running.
     fn finish(&mut self, attempt: AttemptHandle, reason: EndReason, at: Timestamp) {
         let Some(work) = self.works.get_mut(&attempt).filter(|work| work.end.is_none()) else { return };
         let output = if reason.is_success() { work.output.as_str() } else { "" };
         let end = end(reason, Some(work.started), at, output);
         work.end = Some(end.clone());
-        self.ends.remove(&(work.ends, attempt));
+        self.ends.remove(&(work.ends(), attempt));
         if work.watched {
             self.events.push_back(Event::Ended { attempt, end });
         }
@@ -257,11 +351,12 @@ impl Inner {
     }
 
     fn record_end(&mut self, attempt: AttemptHandle, at: Timestamp) {
+        let last_ran = self.works.get(&attempt).map_or(at, |work| work.freezes.min(at));
         let mut executions = self.history.iter_mut().flatten().rev();
         if let Some(execution) =
             executions.find(|execution| execution.attempt == attempt && execution.ended.is_none())
         {
-            execution.ended = Some(at);
+            execution.ended = Some(last_ran);
         }
     }
 

@@ -6,3 +6,12 @@ berth_executors::contract_suite!(match DockerFixture::new() {
     Some(fixture) => fixture,
     None => return,
 });
+
+#[test]
+fn freezes_thaws_and_kills() {
+    if berth_test_support::require_root()
+        && let Some(fixture) = DockerFixture::new()
+    {
+        berth_executors::contract::freezing::freezes_thaws_and_kills(&fixture);
+    }
+}

@@ -100,7 +100,7 @@ fn reports_oom_kill() {
 /// Returns a container launch with a disconnect timeout of four seconds.
 fn with_disconnect_timeout(fixture: &DockerFixture) -> Launch {
     let contact = fixture.path().join("contact");
-    let last_contact = Contact { at_ms: clock::boot_ms(), boot_id: boot_id().unwrap() };
+    let last_contact = Contact::new(clock::boot_ms(), boot_id().unwrap());
     fs::write(&contact, last_contact.encode()).unwrap();
     let mut launch = Launch { contact, ..fixture.script("exec sleep 300") };
     (launch.params.disconnect_timeout, launch.params.runtime.stop_grace) = (Some(Millis(4_000)), Millis(200));

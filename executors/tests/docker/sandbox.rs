@@ -39,6 +39,13 @@ mod contract {
         Some(host) => host,
         None => return,
     });
+
+    #[test]
+    fn freezes_thaws_and_kills() {
+        if let Some(host) = super::Host::new() {
+            berth_executors::contract::freezing::freezes_thaws_and_kills(&host);
+        }
+    }
 }
 
 const RUN_USER: u32 = 1_900_000_021;

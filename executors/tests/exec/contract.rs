@@ -8,6 +8,15 @@ use crate::fixture::{ExecFixture, REUSED};
 mod isolated {
     use super::*;
     berth_executors::contract_suite!(ExecFixture::new(IsolationChoice::Best));
+
+    #[test]
+    fn freezes_thaws_and_kills() {
+        if crate::fixture::has_cgroups().is_some() {
+            berth_executors::contract::freezing::freezes_thaws_and_kills(&ExecFixture::new(
+                IsolationChoice::Best,
+            ));
+        }
+    }
 }
 
 mod reused {

@@ -104,7 +104,7 @@ fn task_stops_when_owner_process_exits() {
 }
 
 fn write_contact(file: &Path) {
-    let contact = Contact { at_ms: clock::boot_ms(), boot_id: boot_id().unwrap() };
+    let contact = Contact::new(clock::boot_ms(), boot_id().unwrap());
     contact.write_atomically(file).unwrap();
 }
 

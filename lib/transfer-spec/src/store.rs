@@ -100,6 +100,15 @@ impl Store {
         matches!(self, Store::Postgres | Store::Mysql)
     }
 
+    /// Returns whether the store is a database. A user's own connector may reach one.
+    pub fn is_database(self) -> bool {
+        self.is_sql()
+            || matches!(
+                self,
+                Store::SqlServer | Store::Oracle | Store::Mongodb | Store::Cassandra | Store::Connector
+            )
+    }
+
     /// Returns whether the store is a search index of any kind.
     pub fn is_index(self) -> bool {
         matches!(self, Store::Search | Store::Solr)

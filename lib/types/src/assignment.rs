@@ -64,6 +64,9 @@ pub struct Launch {
     pub runtime: RuntimeOptions,
     /// How long the attempt may keep running while disconnected from the servers. `None` means no limit.
     pub disconnect_timeout: Option<Millis>,
+    /// If set, the attempt is frozen instead of stopped when its disconnect timeout expires. It is killed unless a
+    /// leader confirms it within this time (`docs/adr/0176`).
+    pub freeze_limit: Option<Millis>,
     pub labels: Labels,
     /// The number allocated to the run as its UID and GID. Only agents that run as root can switch to this
     /// user.
@@ -139,6 +142,7 @@ canonical!(Launch {
     20: service,
     27: discovery,
     28: image_digest,
+    40: freeze_limit,
 });
 
 /// An attempt's part in service discovery (`docs/adr/0121`).

@@ -297,6 +297,8 @@ pub enum Command {
         /// The address of the store, if this secret holds a connection that jobs use for their declared
         /// inputs or outputs.
         store: Option<String>,
+        /// Whether the secret holds a connection to a database, which the state machine cannot tell from the ciphertext.
+        is_database: bool,
     },
     DeleteSecret {
         tenant: String,
@@ -361,7 +363,7 @@ canonical!(enum Command {
     70: CreateToken(spec),
     71: RevokeToken { 1: tenant, 2: name, 3: keep_created },
     72: RequireAuth,
-    73: SetSecret { 1: tenant, 2: name, 3: ciphertext, 4: store },
+    73: SetSecret { 1: tenant, 2: name, 3: ciphertext, 4: store, 5: is_database },
     74: DeleteSecret { 1: tenant, 2: name },
     75: RecordAudit(event),
     77: RecordTokenUse(tokens),

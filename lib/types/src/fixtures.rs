@@ -134,6 +134,7 @@ pub fn test_launch(program: Program) -> Launch {
             stop: Default::default(),
         },
         disconnect_timeout: None,
+        freeze_limit: None,
         labels: Labels {
             tenant: "t".to_owned(),
             job: "j".to_owned(),

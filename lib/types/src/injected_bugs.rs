@@ -20,6 +20,8 @@ pub enum Bug {
     UnlockOnAbandon,
     /// The fence of a service's leader mistakes the session's lifetime for its TTL, and so kills the leader too late.
     LateLeaderFence,
+    /// An agent thaws its attempts as soon as it reaches a server, before it knows which of them are still live.
+    UnconfirmedThaw,
 }
 
 thread_local! {

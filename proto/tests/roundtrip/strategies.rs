@@ -629,6 +629,7 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
                     discovery: None,
                     image_digest: None,
                     needs_inputs: user.is_some(),
+                    freeze_limit: disconnect_timeout,
                     service: user.map(|_| Default::default()),
                     program,
                     secret_env: Vec::from_iter(

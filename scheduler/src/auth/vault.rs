@@ -409,8 +409,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let vault = Vault::new(&Credentials::bootstrap(dir.path(), 1).unwrap()).unwrap();
         let ciphertext = vault.encrypt("default", "a", &"x".repeat(64 << 10), &[1]);
-        let command =
-            Command::SetSecret { tenant: "default".into(), name: "a".into(), ciphertext, store: None };
+        let command = Command::SetSecret {
+            tenant: "default".into(),
+            name: "a".into(),
+            ciphertext,
+            store: None,
+            is_database: false,
+        };
         let mut state = State::new();
         let envelope = Request::from_leader(command).into_envelope(&state, 1, Timestamp(1));
         berth_state::apply::apply(&mut state, EntryId { term: 1, index: 1 }, envelope);

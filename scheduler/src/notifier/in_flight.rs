@@ -186,6 +186,7 @@ mod tests {
         let mut tables = outbox(std::iter::repeat_n("ops", 100)).tables().clone();
         Fixture(&mut tables).tenants().insert(TenantHandle(0), Tenant::new("good".to_owned()));
         let secret = Secret {
+            is_database: false,
             ciphertext: Default::default(),
             version: 1,
             changed: Timestamp(1),

@@ -181,8 +181,8 @@ fn dispatch(cx: &mut Change<'_>, command: Command) -> Result<Reply, Rejection> {
         Command::RequireAuth => Ok(cluster::require_auth(cx)),
         // This command only carries the audit event in its envelope.
         Command::RecordAudit(_) => Ok(Reply::Done),
-        Command::SetSecret { tenant, name, ciphertext: sealed, store } => {
-            cluster::set_secret(cx, &tenant, name, sealed, store)
+        Command::SetSecret { tenant, name, ciphertext: sealed, store, is_database } => {
+            cluster::set_secret(cx, &tenant, name, sealed, store, is_database)
         }
         Command::DeleteSecret { tenant, name } => cluster::delete_secret(cx, &tenant, name),
         Command::DeleteVolume { tenant, volume } => runs::delete_volume(cx, &tenant, &volume),

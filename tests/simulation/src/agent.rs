@@ -40,8 +40,6 @@ pub(crate) struct Agent {
     pub(crate) up: Option<Process>,
     /// The process is paused until this time.
     pub(crate) paused_until: u64,
-    /// The time of the last contact with a server. It is held in memory, so a reboot clears it.
-    contact: Option<BootTime>,
     /// The `(start, end)` periods during which no agent was supervising the attempts.
     pub(crate) unsupervised: Vec<(u64, u64)>,
     /// The time at which the process died.
@@ -128,7 +126,6 @@ impl Agent {
             world: World::simulated(Timestamp(EPOCH)),
             up: None,
             paused_until: 0,
-            contact: None,
             unsupervised: Vec::new(),
             down_since: 0,
             work_scheduled: None,
@@ -188,7 +185,6 @@ impl Agent {
         self.disk.lock().power_loss(seed);
         self.boots += 1;
         self.booted = now;
-        self.contact = None;
     }
 
     /// Replaces the data directory with an empty one.
@@ -203,7 +199,7 @@ impl Agent {
         let (sink, events) = sync_channel(EVENTS_MAX);
         let mut executor = FakeExecutor::simulated(self.world.clone(), sink);
         let found = executor.recover(opened.launches(ExecutorKind::Fake));
-        let (supervisor, journal) = opened.resume(found, self.contact, self.now(now));
+        let (supervisor, journal) = opened.resume(found, self.world.contact(), self.now(now));
         let running = supervisor.attempts().iter().filter(|(_, attempt)| attempt.is_live()).count() as u64;
         let process = Process {
             supervisor,
@@ -382,7 +378,10 @@ impl Simulation {
             Output::Close { session } => self.send_to_server(number, session, Up::End),
             Output::Welcomed { fence, .. } => process.cluster_epoch = Some(fence.cluster_epoch),
             Output::StartChecks(_) | Output::StopChecks(_) => {}
-            Output::Contact(at) => self.agents[number].contact = Some(at),
+            Output::Contact(contact) => {
+                let agent = &self.agents[number];
+                agent.world.write_contact(contact, agent.now(self.now).boot);
+            }
             Output::Effect(effect) => process.effects.push(effect),
         }
     }

@@ -61,6 +61,10 @@ counts! {
     replaced_members,
     /// Attempts that were placed after a backup, and that the restored cluster has adopted.
     adopted_attempts,
+    /// Periods in which all servers were down for longer than the disconnect timeout.
+    outages,
+    /// Frozen attempts that continued.
+    thaws,
     agent_crashes,
     /// Agent crashes in which the host lost power.
     agent_reboots,

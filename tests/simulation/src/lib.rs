@@ -22,6 +22,7 @@ pub mod counts;
 mod faults;
 mod locks;
 pub mod options;
+mod outages;
 mod restore;
 mod runtime;
 mod server;

@@ -191,6 +191,20 @@ impl Options {
                 ..self
             },
             Scenario::Services => Options { services: true, schedules_per_mille: 0, scenario, ..self },
+            // Each new leader restarts the disconnect timeouts, so leaders must last for a node's tasks to be replaced.
+            Scenario::Outages => Options {
+                server_crash_every: 120_000,
+                partition_every: 60_000,
+                stall_every: 60_000,
+                pause_every: 60_000,
+                transfer_every: NEVER,
+                slow_disks_every: NEVER,
+                agent_reboot_per_mille: 50,
+                agent_wiped_per_mille: 0,
+                request_every: 1_500,
+                scenario,
+                ..self
+            },
             Scenario::LyingDisks => Options { disks_lie: true, server_crash_every: 3_000, scenario, ..self },
         }
     }
@@ -222,13 +236,15 @@ pub enum Scenario {
     /// Services are updated, scaled and restarted beside the jobs, and their instances crash or become unready.
     /// The instances of two services compete for a leader lock.
     Services,
+    /// A node is cut off, and then all servers are down, each for longer than the disconnect timeout.
+    Outages,
     /// Injected bug: the servers' disks acknowledge fsyncs without performing them.
     LyingDisks,
 }
 
 impl Scenario {
     /// The scenarios in which all invariants must hold.
-    pub const WITHOUT_BUGS: [Scenario; 10] = [
+    pub const WITHOUT_BUGS: [Scenario; 11] = [
         Scenario::Any,
         Scenario::Transient,
         Scenario::Pipelines,
@@ -239,6 +255,7 @@ impl Scenario {
         Scenario::WrongClocks,
         Scenario::SlowDisks,
         Scenario::Services,
+        Scenario::Outages,
     ];
 
     /// Looks up a scenario by its command-line name.
@@ -262,6 +279,7 @@ impl Scenario {
             Scenario::WrongClocks => "wrong-clocks",
             Scenario::SlowDisks => "slow-disks",
             Scenario::Services => "services",
+            Scenario::Outages => "outages",
             Scenario::LyingDisks => "lying-disks",
         }
     }

@@ -15,7 +15,8 @@ use crate::client::services::Phase;
 use crate::counts::Counts;
 use crate::faults::{FAULTS, Fault, Faults, SEVERE_FAULTS};
 use crate::locks::{LockEvent, Locks};
-use crate::options::Options;
+use crate::options::{Options, Scenario};
+use crate::outages::Outage;
 use crate::restore::Recovery;
 use crate::runtime::events::{Event, EventQueue, Trace};
 use crate::runtime::network::Network;
@@ -58,6 +59,8 @@ pub struct Simulation {
     pub(crate) receiver: Receiver,
     /// The end of the chaos phase.
     pub(crate) chaos_until: u64,
+    /// No server restarts before this time.
+    pub(crate) outage_until: u64,
     pub(crate) history: SharedHistory,
     pub(crate) trace: Trace,
     pub(crate) counts: Counts,
@@ -94,6 +97,7 @@ impl Simulation {
             recovery: Recovery::new(&options),
             receiver: Receiver::new(options.seed),
             chaos_until: options.seconds * 1_000,
+            outage_until: 0,
             history: SharedHistory::new(History::new(&options)),
             trace: Trace::new(),
             counts: Counts::default(),
@@ -130,6 +134,9 @@ impl Simulation {
         self.events.schedule(self.chaos_until, Event::Quiet);
         for fault in FAULTS.into_iter().chain(self.options.services.then_some(Fault::HealthChange)) {
             self.schedule_fault(fault);
+        }
+        if self.options.scenario == Scenario::Outages {
+            self.events.schedule(0, Event::Outage(Outage::Prepare));
         }
         if self.options.has_severe_faults() {
             self.events.schedule(0, Event::Operator);
@@ -197,6 +204,9 @@ impl Simulation {
             }
             Event::ClockCorrected { server } => self.correct_clock(server),
             Event::Raft { from, to, generation: life, message } => self.on_raft(from, to, life, *message),
+            Event::RestartServer { .. } if self.now < self.outage_until => {
+                self.events.schedule(self.outage_until, event)
+            }
             Event::RestartServer { server, generation: life } => {
                 if self.server(server).generation == life && self.server(server).up.is_none() {
                     self.start_server(server);
@@ -235,6 +245,7 @@ impl Simulation {
             }
             Event::Locks(event) => self.on_lock_event(event),
             Event::Fault(fault) => self.on_fault(fault),
+            Event::Outage(step) => self.on_outage(step),
             Event::Sites => self.on_sites_tick(),
             Event::Heal(partition) => self.network.heal(partition),
             Event::Operator => {
@@ -296,6 +307,7 @@ impl Simulation {
     fn all_counts(&self) -> Counts {
         let mut counts = self.counts;
         counts += self.history.lock().counts();
+        counts.thaws = self.agents.iter().map(|agent| agent.world.thaws()).sum();
         for process in self.agents.iter().filter_map(|agent| agent.up.as_ref()) {
             let metrics = process.supervisor.stats();
             counts.sessions += metrics.sessions;

@@ -24,7 +24,7 @@ pub(super) fn test_fixed_seeds() -> Result<()> {
 }
 
 pub(super) fn test_injected_bugs() -> Result<()> {
-    run_optimized(&["--ignored", "injected_bugs::"])
+    run_optimized(&["--include-ignored", "injected_bugs::"])
 }
 
 pub(super) fn test_fresh_seeds() -> Result<()> {

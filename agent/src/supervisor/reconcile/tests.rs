@@ -149,23 +149,19 @@ fn rejects_start_with_name_in_use() {
 }
 
 #[test]
-fn timeout_counts_from_start_and_disconnect_timeout_from_contact() {
+fn timeout_counts_from_start() {
     let mut launch = sample_launch();
     launch.runtime.timeout = Some(Millis(100));
     let timed = Attempt {
-        launch: Some(Box::new(launch.clone())),
+        launch: Some(Box::new(launch)),
         state: State { started: Some((Timestamp(0), BootTime(1_000))), stop: None },
         ..running(1)
     };
-    launch.runtime.timeout = None;
-    launch.disconnect_timeout = Some(Millis(300));
-    let with_disconnect_timeout = Attempt { launch: Some(Box::new(launch)), ..running(2) };
     let mut attempts = Attempts::default();
     attempts.insert(AttemptHandle(1), timed);
-    attempts.insert(AttemptHandle(2), with_disconnect_timeout);
     attempts.insert(AttemptHandle(3), running(3));
-    let causes = |now, contact| -> Vec<(u64, StopCause)> {
-        let due = overdue(&attempts, BootTime(now), BootTime(contact));
+    let causes = |now| -> Vec<(u64, StopCause)> {
+        let due = overdue(&attempts, BootTime(now));
         due.into_iter()
             .map(|action| match action {
                 Action::Stop { attempt, cause, .. } => (attempt.0, cause),
@@ -173,11 +169,10 @@ fn timeout_counts_from_start_and_disconnect_timeout_from_contact() {
             })
             .collect()
     };
-    assert_eq!(causes(1_099, 1_000), []);
-    assert_eq!(causes(1_100, 1_000), [(1, StopCause::TimedOut)]);
-    assert_eq!(causes(1_099, 799), [(2, StopCause::Disconnected)]);
+    assert_eq!(causes(1_099), []);
+    assert_eq!(causes(1_100), [(1, StopCause::TimedOut)]);
     attempts.update(AttemptHandle(1), |attempt| attempt.stopping = true);
-    assert_eq!(overdue(&attempts, BootTime(9_999), BootTime(9_999)), []);
+    assert_eq!(overdue(&attempts, BootTime(9_999)), []);
 }
 
 #[test]

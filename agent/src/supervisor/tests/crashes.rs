@@ -221,7 +221,7 @@ fn hung_disk_delays_starts_but_not_heartbeats() {
     let heartbeats = harness.sent.iter().filter(|sent| matches!(sent, FromAgent::Heartbeat { .. })).count();
     assert!(heartbeats >= 20, "{heartbeats} heartbeats in 20 s");
     assert_eq!(harness.world.starts(AttemptHandle(2)), 0);
-    let age = harness.boot - harness.contact.unwrap().0;
+    let age = harness.boot - harness.world.contact().unwrap().at_ms;
     assert!(age <= 2_000, "the contact file is {age} ms old");
     harness.stalled = false;
     harness.send_desired(false, vec![]).unwrap();

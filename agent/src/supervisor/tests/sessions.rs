@@ -168,7 +168,7 @@ fn disconnect_timeout_uses_last_contact_after_immediate_crash() {
     harness.advance(3_600_000).unwrap();
     harness.send_desired(false, vec![start_with(1, launch)]).unwrap();
     let contact = harness.supervisor().session.contact();
-    assert_eq!(harness.contact, Some(contact));
+    assert_eq!(harness.world.contact().unwrap().at_ms, contact.0);
     let disk = harness.kill_agent();
     harness.advance(8_000).unwrap();
     harness.start_agent(disk).unwrap();

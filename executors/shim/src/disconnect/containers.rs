@@ -1,5 +1,5 @@
-//! Enforces the disconnect timeouts of containers. One process per node stops expired containers, even when
-//! no agent is running. A standby process takes over if the first one is killed.
+//! Enforces the disconnect timeouts of containers. One process per node freezes or stops expired containers,
+//! even when no agent is running. A standby process takes over if the first one is killed.
 //!
 //! An `exec` task's timeout is enforced by its shim, but the container engine has no such feature. One shared
 //! process is used because a process per container would have nothing else to do.
@@ -90,15 +90,20 @@ pub(crate) fn monitor(dir: &Path, socket: &Path) -> io::Result<()> {
             last_active = Instant::now();
             if let Some(monitored) = monitored.get_mut(&path) {
                 if monitored.record.init.is_none()
-                    && let Ok(Some(now)) = ContainerTimeout::read(&path)
+                    && let Ok(Some(record)) = ContainerTimeout::read(&path)
                 {
-                    monitored.record.init = now.init;
+                    monitored.timeout.cgroups.clone_from(&record.cgroups);
+                    monitored.record = record;
                 }
                 if monitored.poll(socket) {
                     let _ = fs::remove_file(&path);
                 }
             } else if let Ok(Some(record)) = ContainerTimeout::read(&path) {
-                let timeout = DisconnectTimeout::new(record.spec.clone(), boot_id.clone());
+                let timeout = DisconnectTimeout::take_over(
+                    record.spec.clone(),
+                    boot_id.clone(),
+                    record.cgroups.clone(),
+                );
                 monitored.insert(path, MonitoredContainer { record, timeout, expired: false, stop: None });
             }
         }
@@ -134,10 +139,10 @@ struct MonitoredContainer {
 }
 
 impl MonitoredContainer {
-    /// Stops the container if its timeout has expired. Returns true once the engine confirms that it is not
+    /// Enforces the container's timeout. Returns true once the engine confirms that it is not
     /// running.
     fn poll(&mut self, socket: &Path) -> bool {
-        self.expired |= self.timeout.has_expired();
+        self.expired = self.expired || self.timeout.enforce();
         match self.stop.take_if(|stop| stop.is_finished()) {
             Some(stop) => return stop.join().unwrap_or(false),
             None if !self.expired || self.stop.is_some() => return false,
@@ -157,13 +162,19 @@ impl MonitoredContainer {
 /// that the container is not running. If the engine is slow, kills the container directly, because the task
 /// may soon be restarted on another node.
 fn stop_and_mark(socket: PathBuf, record: ContainerTimeout, grace: Duration) -> bool {
-    let ContainerTimeout { container, dir, init, .. } = record;
+    let ContainerTimeout { container, dir, init, cgroups, .. } = record;
     let marker = dir.join(DISCONNECTED_FILE);
     // Create the marker first, so that it exists by the time an agent sees the container exit.
     let (marked, is_marked) = mpsc::sync_channel(1);
     let file = marker.clone();
     let _ = thread::Builder::new().spawn(move || marked.send(File::create(file).is_ok()));
     let _ = is_marked.recv_timeout(DISK_TIMEOUT);
+
+    // The engine might thaw the container to deliver its stop signal.
+    if cgroups.is_frozen() {
+        return cgroups.kill(KILL_AFTER).unwrap_or(false);
+    }
+
     let (sender, response) = mpsc::sync_channel(1);
     let _ = thread::Builder::new().spawn(move || sender.send(stop(&socket, &container, grace)));
     match response.recv_timeout(grace + KILL_AFTER) {
@@ -208,8 +219,10 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     use super::*;
+    use crate::cgroup::CgroupSet;
     use crate::clock;
-    use crate::record::{Contact, DisconnectSpec};
+    use crate::disconnect::tests::stopping_spec;
+    use crate::record::Contact;
 
     #[test]
     fn stops_and_marks_disconnected_container() {
@@ -219,10 +232,16 @@ mod tests {
         fs::create_dir(&timeouts).unwrap();
         fs::create_dir(&attempt).unwrap();
         let contact = home.path().join("contact");
-        let last_contact = Contact { at_ms: clock::boot_ms(), boot_id: boot_id().unwrap() };
+        let last_contact = Contact::new(clock::boot_ms(), boot_id().unwrap());
         fs::write(&contact, last_contact.encode()).unwrap();
-        let spec = DisconnectSpec { timeout_ms: 500, grace_ms: 2_000, contact };
-        let record = ContainerTimeout { container: "c1".to_owned(), dir: attempt.clone(), init: None, spec };
+        let spec = stopping_spec(500, 2_000, &contact);
+        let record = ContainerTimeout {
+            container: "c1".to_owned(),
+            dir: attempt.clone(),
+            init: None,
+            cgroups: CgroupSet::default(),
+            spec,
+        };
         record.write_atomically(&timeout_file(&timeouts, "c1")).unwrap();
         let socket = home.path().join("engine.sock");
         let engine = UnixListener::bind(&socket).unwrap();

@@ -1,4 +1,4 @@
-//! Kills a task whose disconnect timeout has expired, even if writes to its log block.
+//! Freezes or kills a task whose disconnect timeout has expired, even if writes to its log block.
 //!
 //! The shim's main loop writes the task's output, so it can block on the disk. The watchdog is a thread that
 //! never touches the disk, and acts only if the main loop does not.
@@ -82,9 +82,16 @@ fn watch(
     shutdown: &Receiver<()>,
 ) -> Option<()> {
     let sleep = |duration| (shutdown.recv_timeout(duration) == Err(RecvTimeoutError::Timeout)).then_some(());
-    while !timeout.has_expired() {
-        sleep(timeout.next_check().saturating_duration_since(Instant::now()))?;
+    while !timeout.enforce() {
+        if sleep(timeout.next_check().saturating_duration_since(Instant::now())).is_none() {
+            // The task has finished. Its slot must not stay frozen, or the next task would wait for it forever.
+            if timeout.is_frozen() && task.cgroups.is_frozen() {
+                let _ = task.cgroups.kill(KILL_TIMEOUT);
+            }
+            return None;
+        }
     }
+
     sleep(SUPERVISOR_HEAD_START)?;
     if !shared.stopped.load(Ordering::Relaxed) {
         shared.fired.store(true, Ordering::Relaxed);
@@ -106,7 +113,8 @@ mod tests {
 
     use super::*;
     use crate::cgroup::CgroupSet;
-    use crate::record::{DisconnectSpec, StopSpec};
+    use crate::disconnect::tests::{stopping_spec, without_cgroups};
+    use crate::record::StopSpec;
 
     fn main_process(pid: i32) -> TaskProcesses {
         let child = nix::unistd::Pid::from_raw(pid);
@@ -116,22 +124,20 @@ mod tests {
 
     #[test]
     fn stops_task_when_supervisor_is_stuck() {
-        let spec = DisconnectSpec { timeout_ms: 0, grace_ms: 20_000, contact: "/nowhere".into() };
+        let spec = stopping_spec(0, 20_000, "/nowhere".as_ref());
         let mut task = Command::new("sleep").arg("100").spawn().unwrap();
         let pid = i32::try_from(task.id()).unwrap();
-        let watchdog =
-            Watchdog::start(DisconnectTimeout::new(spec, "this boot".to_owned()), main_process(pid));
+        let watchdog = Watchdog::start(without_cgroups(spec), main_process(pid));
         assert_eq!(task.wait().unwrap().signal(), Some(Signal::SIGTERM as i32));
         assert!(watchdog.has_fired());
     }
 
     #[test]
     fn kills_task_when_supervisor_blocks_after_sigterm() {
-        let spec = DisconnectSpec { timeout_ms: 0, grace_ms: 100, contact: "/nowhere".into() };
+        let spec = stopping_spec(0, 100, "/nowhere".as_ref());
         let mut task = Command::new("sleep").arg("100").spawn().unwrap();
         let pid = i32::try_from(task.id()).unwrap();
-        let watchdog =
-            Watchdog::start(DisconnectTimeout::new(spec, "this boot".to_owned()), main_process(pid));
+        let watchdog = Watchdog::start(without_cgroups(spec), main_process(pid));
         watchdog.mark_stop_requested();
         assert_eq!(task.wait().unwrap().signal(), Some(Signal::SIGKILL as i32));
         assert!(!watchdog.has_fired());

@@ -1,11 +1,13 @@
 //! On-disk records used to enforce disconnect timeouts. One holds the agent's last contact with the servers,
 //! and the other holds a container's timeout.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
 use super::{DisconnectSpec, Record};
+use crate::cgroup::CgroupSet;
 use crate::process::Process;
 
 /// A node's last contact with the servers.
@@ -16,6 +18,16 @@ pub struct Contact {
     pub at_ms: u64,
     /// ID of the host boot during which `at_ms` was measured.
     pub boot_id: String,
+    /// The attempts whose disconnect timeout has expired, with the time at which it did. Later contact does not count
+    /// for them, because the servers may have replaced them. The agent removes those that a leader confirms.
+    pub expired: BTreeMap<u64, u64>,
+}
+
+impl Contact {
+    /// Creates a record of a contact that counts for all attempts.
+    pub fn new(at_ms: u64, boot_id: String) -> Contact {
+        Contact { at_ms, boot_id, expired: BTreeMap::new() }
+    }
 }
 
 impl Record for Contact {
@@ -30,6 +42,8 @@ pub struct ContainerTimeout {
     pub dir: PathBuf,
     /// The container's PID 1, which is killed if the engine fails to stop the container. `None` until known.
     pub init: Option<Process>,
+    /// The cgroups through which the container is frozen. Empty until they are known.
+    pub cgroups: CgroupSet,
     pub spec: DisconnectSpec,
 }
 

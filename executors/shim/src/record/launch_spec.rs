@@ -155,8 +155,12 @@ impl FileSpec {
 /// How long a task may run without contact with the servers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DisconnectSpec {
-    /// Time from the last contact until the task is stopped.
+    /// The attempt's ID in the contact record.
+    pub attempt: u64,
+    /// Time from the last contact until the task is frozen or stopped.
     pub timeout_ms: u64,
+    /// Time from the timeout until a frozen task is killed. `None` if the task is stopped instead of frozen.
+    pub freeze_limit_ms: Option<u64>,
     /// Time between asking the task to stop and killing it.
     pub grace_ms: u64,
     /// The path of the [`Contact`](super::Contact) record.

@@ -74,7 +74,9 @@ fn sample_spec() -> LaunchSpec {
         stop_with: Some(Process { pid: 3, start_ticks: 9 }),
         stop: Default::default(),
         disconnect_timeout: Some(DisconnectSpec {
+            attempt: 7,
             timeout_ms: 30_000,
+            freeze_limit_ms: Some(60_000),
             grace_ms: 500,
             contact: "/data/contact".into(),
         }),

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use berth_shim::cgroup::CgroupSet;
 use berth_shim::record::{FailureSource, PortForward};
 use berth_types::job_spec::Network;
 use berth_types::job_spec::upload::UPLOAD_DIR;
@@ -29,7 +30,7 @@ use crate::docker::container::{self, init, mount_points, populate, volumes};
 use crate::docker::engine::phase::{Exit, Phase, parse_phase};
 use crate::docker::images::{self, Lookup};
 use crate::docker::monitor::PROBE_INTERVAL;
-use crate::docker::{engine, orphans};
+use crate::docker::{disconnect, engine, orphans};
 use crate::executor::{Event, Kind, exit, function};
 use crate::{networks, staging};
 
@@ -269,7 +270,7 @@ impl Attempt {
         }
         if let Some(disconnect_timeouts) = &self.shared.config.disconnect_timeouts {
             disconnect_timeouts
-                .register(&self.launch, &self.container, None)
+                .register(&self.launch, &self.container, None, CgroupSet::default())
                 .map_err(Error::ContainerRecord)?;
         }
         // Bind the progress socket before starting the container, because the task may report progress
@@ -425,15 +426,22 @@ impl Attempt {
             let inspected = engine.inspect(&self.container).await;
             let hosts =
                 inspected.as_ref().ok().and_then(|response| response.hosts_path.as_ref()).map(PathBuf::from);
+            let id = inspected.as_ref().ok().and_then(|response| response.id.clone());
             match inspected {
                 Ok(response) => match parse_phase(response) {
                     Phase::Running { started, init } => {
-                        if let (Some(disconnect_timeouts), Some(init)) =
-                            (&self.shared.config.disconnect_timeouts, init)
+                        if let (Some(disconnect_timeouts), Some(init), Some(id)) =
+                            (&self.shared.config.disconnect_timeouts, init, id)
                         {
+                            let cgroups = disconnect::freezer_of(&id, init);
                             // Ignore errors. If the init process is not recorded, the container can still be
                             // stopped through the engine.
-                            let _ = disconnect_timeouts.register(&self.launch, &self.container, Some(init));
+                            let _ = disconnect_timeouts.register(
+                                &self.launch,
+                                &self.container,
+                                Some(init),
+                                cgroups,
+                            );
                         }
                         let running = init.zip(hosts).map(|(init, hosts)| RunningContainer { init, hosts });
                         return Ok((started, running));

@@ -138,8 +138,9 @@ object! {
         /// Behavior while the node is disconnected from the servers. `{ stop_after: 10m }` stops the task
         /// after this duration, and reschedules it once it is guaranteed to have stopped. `keep_running` lets
         /// it run, and reschedules it only if its host is confirmed dead. `replace` reschedules it
-        /// immediately, so two attempts may run concurrently. Defaults to the cluster's setting, initially `{
-        /// stop_after: 10m }`.
+        /// immediately, so two attempts may run concurrently. By default, the task is frozen after the
+        /// cluster's timeout, initially `10m`, and continues if the servers return within an hour and have not
+        /// rescheduled it.
         optional on_disconnect: OnDisconnectShape, in Service;
         /// Placement constraints on node attributes, as listed by `berth node show`. Examples: `class == db`,
         /// `kernel.version >= 6.1`, `zone in (a, b)`, `gpu.model` (attribute is set), `!gpu.model` (attribute

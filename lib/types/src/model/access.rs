@@ -144,9 +144,11 @@ pub struct Secret {
     pub by: String,
     /// Previous values, newest first. They are retained so that they can be masked in old task logs.
     pub previous: Vec<Bytes>,
+    /// Whether the secret holds a connection to a database.
+    pub is_database: bool,
 }
 
-canonical!(Secret { 1: ciphertext, 2: version, 3: changed, 4: by, 5: previous });
+canonical!(Secret { 1: ciphertext, 2: version, 3: changed, 4: by, 5: previous, 6: is_database });
 
 /// The maximum number of previous values retained per secret.
 pub const PREVIOUS_VALUES_MAX: usize = 4;

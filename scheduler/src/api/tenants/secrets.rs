@@ -54,10 +54,15 @@ async fn store_secret(
     })?;
     let sealed = vault.encrypt(&tenant, &name, &value, &request_key);
     let store = facts::changed_store(vault, &tenant, &name, &sealed);
+    let is_database = name.starts_with(CONNECTION_PREFIX) && {
+        let settings = vault.settings(&tenant, &name, &sealed);
+        settings.get("kind").and_then(|kind| Store::from_scheme(kind)).is_some_and(Store::is_database)
+    };
+
     let (index, _) = admitted
         .write(
             parse_idempotency_key(&request_key)?,
-            Command::SetSecret { tenant, name, ciphertext: sealed, store },
+            Command::SetSecret { tenant, name, ciphertext: sealed, store, is_database },
         )
         .await?;
     Ok(Response::new(v1::SetSecretReply { index }))

@@ -170,6 +170,7 @@ pub(crate) fn set_secret(
     name: String,
     sealed: Bytes,
     store: Option<String>,
+    is_database: bool,
 ) -> Result<Reply, Rejection> {
     let tenant = cx.state.resolve_tenant(tenant)?;
     if !is_secret_name(&name) {
@@ -186,8 +187,14 @@ pub(crate) fn set_secret(
     let before =
         existing.into_iter().flat_map(|secret| iter::once(&secret.ciphertext).chain(&secret.previous));
     let earlier = before.take(PREVIOUS_VALUES_MAX).cloned().collect();
-    let secret =
-        Secret { ciphertext: sealed, version, changed: cx.now, by: cx.actor.clone(), previous: earlier };
+    let secret = Secret {
+        ciphertext: sealed,
+        version,
+        changed: cx.now,
+        by: cx.actor.clone(),
+        previous: earlier,
+        is_database,
+    };
     store::check_share(cx.state, tenant, SharedResource::Memory, secret.memory().saturating_sub(charged))?;
     if let Some((connection, store)) = name.strip_prefix(CONNECTION_PREFIX).zip(store) {
         cx.atomically(|cx| hooks::set_store(cx, tenant, connection.to_owned(), store))?;

@@ -16,6 +16,9 @@ use berth_types::time::Millis;
 use crate::cluster::GRACE_MAX;
 use crate::{State, hooks};
 
+/// How long an attempt may stay frozen. It keeps its memory and its locks in other systems meanwhile.
+const FREEZE_LIMIT: Millis = Millis(3_600_000);
+
 impl State {
     /// Returns the range of Unix user IDs that are allocated to new runs.
     pub fn user_ids(&self) -> UserIds {
@@ -88,6 +91,23 @@ impl State {
             _ => OnDisconnect::StopAfter(Millis::from_secs(attempt.stop_after_s.into())),
         };
         spec.on_disconnect.unwrap_or(rule)
+    }
+
+    /// Returns how long an attempt may stay frozen after its disconnect timeout, or `None` if it is never frozen.
+    pub(crate) fn freeze_limit(&self, attempt: &Attempt) -> Option<Millis> {
+        let step = self.step(self.task(attempt.task).step);
+        let spec = self.task_spec(step);
+        if spec.on_disconnect.is_some() || self.on_disconnect(attempt).disconnect_timeout().is_none() {
+            return None;
+        }
+
+        // A frozen client keeps its transaction open, and its locks would block the next attempt.
+        let tenant = self.job(self.run(step.run).job).tenant;
+        let mut secrets = spec.secrets().filter_map(|name| self.tables.secrets().get(&(tenant, name)));
+        if secrets.any(|secret| secret.is_database) {
+            return None;
+        }
+        Some(FREEZE_LIMIT)
     }
 
     /// Returns how long the servers wait for an attempt after its node's lease expires, or `None` if they

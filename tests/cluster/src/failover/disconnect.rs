@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::{AttemptView, NodeState};
 use berth_client::{Client, Submit, TaskFilter};
+use berth_test_support::require_root;
 
 use crate::harness::attempts;
 use crate::harness::cluster::{Cluster, with_cluster};
@@ -65,6 +66,39 @@ fn task_on_disconnected_node_is_rescheduled_once_node_is_declared_dead() {
         cluster.wait_for_node("silent").await?;
         client.cancel(&run).await?;
         client.wait(&run).await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn task_is_frozen_during_an_outage_of_the_servers_and_then_finishes() {
+    if !require_root() {
+        return;
+    }
+    with_cluster(1, async |cluster| {
+        let agent = cluster.add_agent("worker", "200m")?;
+        cluster.wait_for_node("worker").await?;
+        run_ok(cluster, &["operator", "stop-after", "5s"])?;
+        let finish = cluster.directory("outage")?.join("finish");
+        let script = format!("until [ -e {} ]; do sleep 0.1; done", finish.display());
+        let client = cluster.client()?;
+        let submit = Submit::spec(specs::shell("waits", 1, "200m", &script)?).start();
+        let run = client.submit(submit).await?.run.context("no run was started")?;
+        let task = until("a running task", MINUTE, async || {
+            Ok(attempts::running(&cluster.agents[agent].data_dir)?.into_values().next())
+        })
+        .await?;
+
+        cluster.kill_server(0)?;
+        until("the freeze", MINUTE, async || Ok(task.cgroups.is_frozen().then_some(()))).await?;
+        std::fs::write(&finish, "")?;
+        cluster.kill_agent(agent)?;
+        cluster.start_agent(agent)?;
+
+        cluster.start_server(0)?;
+        cluster.wait_for_node("worker").await?;
+        run_ok(cluster, &["run", "wait", &run])?;
+        ensure!(list_attempts(&client, &run).await?.len() == 1, "the task started over");
         Ok(())
     });
 }

@@ -18,8 +18,8 @@ struct AgentExecution {
 
 impl Simulation {
     /// Checks that every attempt started at most once, on one host, and that two attempts of a task never
-    /// overlapped unless its policy is `replace`. The simulated hosts have no shims, so an attempt may
-    /// outlive its disconnect timeout while no agent is supervising it.
+    /// overlapped unless its policy is `replace`. The simulated hosts freeze attempts by themselves, but an attempt
+    /// may outlive an explicit `stop_after` while no agent is supervising it.
     pub(crate) fn check_attempts_run_once(&mut self, state: &State) -> Result<(), String> {
         let mut starts: BTreeMap<AttemptHandle, usize> = BTreeMap::new();
         let mut tasks: BTreeMap<TaskHandle, Vec<AgentExecution>> = BTreeMap::new();
@@ -73,6 +73,8 @@ impl Simulation {
         policy: Option<OnDisconnect>,
         mut executions: Vec<AgentExecution>,
     ) -> Result<(), String> {
+        // An attempt that starts after its disconnect timeout is frozen or stopped at once.
+        executions.retain(|entry| entry.execution.ended != Some(entry.execution.started));
         executions.sort_by_key(|entry| entry.execution.started);
         executions.windows(2).try_for_each(|pair| self.check_overlap(policy, pair[0], pair[1]))
     }
@@ -94,8 +96,8 @@ impl Simulation {
         let supervised = !unsupervised.iter().any(|(gone, back)| *gone < to && *back > from);
         let allowed = match policy {
             Some(OnDisconnect::Replace) => true,
-            Some(OnDisconnect::StopAfter(_)) | None => !supervised,
-            Some(OnDisconnect::KeepRunning) => false,
+            Some(OnDisconnect::StopAfter(_)) => !supervised,
+            Some(OnDisconnect::KeepRunning) | None => false,
         };
         if allowed {
             Ok(())

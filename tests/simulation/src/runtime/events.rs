@@ -10,6 +10,7 @@ use raft::eraftpb::Message;
 use crate::client::Response;
 use crate::faults::Fault;
 use crate::locks::LockEvent;
+use crate::outages::Outage;
 
 /// Counts the process restarts on a host, so that events for an earlier process do not reach a later one.
 pub(crate) type Generation = u64;
@@ -144,6 +145,7 @@ pub(crate) enum Event {
     },
     Locks(LockEvent),
     Fault(Fault),
+    Outage(Outage),
     /// A network partition heals.
     Heal(u64),
     /// The chaos phase ends.
@@ -189,6 +191,7 @@ impl Event {
             | Event::Response { .. }
             | Event::RequestTimeout { .. }
             | Event::Fault(_)
+            | Event::Outage(_)
             | Event::Heal(_)
             | Event::Quiet
             | Event::Sites
@@ -241,6 +244,7 @@ impl Event {
             Event::RequestTimeout { .. } => 2_200,
             Event::Locks(event) => 2_250 + event.server().unwrap_or(0),
             Event::Fault(_) => 2_300,
+            Event::Outage(_) => 2_350,
             Event::Heal(partition) => 2_400 + (partition << 32),
             Event::Quiet => 2_500,
             Event::CheckIdle => 2_600,

@@ -131,3 +131,14 @@ fn late_fence_lets_a_leader_outlive_its_lock() {
         symptom: "still leads after it has lost the lock",
     });
 }
+
+/// Nearly every seed finds this bug, so the test is fast enough for an unoptimized build.
+#[test]
+fn thawing_without_confirmation_runs_a_task_twice_at_once() {
+    assert_detected(Case {
+        bug: Some(Bug::UnconfirmedThaw),
+        scenario: Scenario::Outages,
+        seed: 1,
+        symptom: "ran concurrently",
+    });
+}

@@ -171,6 +171,14 @@ fn elects_and_commits_in_batches_with_slow_disks() {
 }
 
 #[test]
+fn frozen_attempts_continue_after_an_outage_but_never_beside_their_successors() {
+    let seeds = size(1, 30, 500);
+    let counts = run_scenario(Scenario::Outages, seeds);
+    assert!(counts.outages >= seeds, "only {} outages", counts.outages);
+    assert!(counts.thaws >= 3 * seeds, "only {} attempts were thawed", counts.thaws);
+}
+
+#[test]
 fn services_stay_within_their_budget_and_recover() {
     let seeds = SERVICES.count;
     let counts = SERVICES.passed();

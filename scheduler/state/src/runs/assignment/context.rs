@@ -198,6 +198,7 @@ impl<'a> LaunchContext<'a> {
             needs_run_dir: self.run.retries.as_ref().is_some_and(|retries| retries.needs_dir),
             runtime: spec.runtime,
             disconnect_timeout: self.state.on_disconnect(self.attempt()?).disconnect_timeout(),
+            freeze_limit: self.state.freeze_limit(self.attempt()?),
             labels: Labels {
                 tenant: self.tenant.to_owned(),
                 job: self.job.to_owned(),

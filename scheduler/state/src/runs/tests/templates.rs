@@ -65,7 +65,13 @@ fn start(tenant: &str, job: &str, key: u128) -> Command {
 }
 
 fn set_secret(tenant: &str) -> Command {
-    Command::SetSecret { tenant: tenant.into(), name: "key".into(), ciphertext: Bytes(vec![1]), store: None }
+    Command::SetSecret {
+        tenant: tenant.into(),
+        name: "key".into(),
+        ciphertext: Bytes(vec![1]),
+        store: None,
+        is_database: false,
+    }
 }
 
 struct Family(Cluster);

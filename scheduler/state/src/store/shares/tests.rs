@@ -56,7 +56,13 @@ fn new_run(tenant: &str, number: u32) -> Command {
 
 fn new_secret(tenant: &str, number: u32) -> Command {
     let name = format!("s{number}");
-    Command::SetSecret { tenant: tenant.into(), name, ciphertext: Bytes(vec![0; 32]), store: None }
+    Command::SetSecret {
+        tenant: tenant.into(),
+        name,
+        ciphertext: Bytes(vec![0; 32]),
+        store: None,
+        is_database: false,
+    }
 }
 
 fn new_token(tenant: &str, number: u32) -> Command {

@@ -2,6 +2,7 @@
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{AttemptUpdate, Command, Registration};
+use berth_types::encoding::Bytes;
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{AttemptHandle, JournalId, NodeHandle, RunHandle};
 use berth_types::job_spec::template::Template;
@@ -112,6 +113,40 @@ fn a_task_that_is_replaced_by_default_waits_for_the_grace_period() {
         assert!(cluster.state.attempt(attempt).is_live());
         cluster.abandon(nodes[0], grace);
         assert!(!cluster.state.attempt(attempt).is_live());
+    }
+}
+
+#[test]
+fn only_the_default_timeout_freezes() {
+    for (policy, limit) in [
+        (None, Some(Millis(3_600 * SECOND))),
+        (Some(OnDisconnect::StopAfter(Millis(600 * SECOND))), None),
+        (Some(OnDisconnect::KeepRunning), None),
+        (Some(OnDisconnect::Replace), None),
+    ] {
+        let (cluster, _, _, attempt) = running(with(policy));
+        assert_eq!(cluster.state.freeze_limit(cluster.state.attempt(attempt)), limit, "{policy:?}");
+    }
+}
+
+#[test]
+fn task_with_a_connection_freezes_unless_that_is_to_a_database() {
+    for is_database in [false, true] {
+        let mut cluster = Cluster::new();
+        let node = cluster.node("n1");
+        cluster.execute(Command::SetSecret {
+            tenant: "default".into(),
+            name: "connections/crm".into(),
+            ciphertext: Bytes(vec![1]),
+            store: None,
+            is_database,
+        });
+        let password = Template::parse("${connections.crm.password}").unwrap();
+        let task = TaskSpec { env: vec![("PASSWORD".to_owned(), password)], ..with(None) };
+        let run = cluster.run(test_job("j", vec![task]));
+        let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+
+        assert_eq!(cluster.state.freeze_limit(cluster.state.attempt(attempt)).is_none(), is_database);
     }
 }
 

@@ -1,0 +1,123 @@
+//! Disconnect timeouts: which attempts may run, given the node's last contact with the servers (`docs/adr/0176`).
+//!
+//! ```text
+//! running ──timeout──> expired ──┬─ no freeze limit: stopped
+//!    ^                           └─ frozen ──┬─ abandoned, told to stop, or at its limit: killed
+//!    └──────── a leader confirms it ─────────┘
+//! ```
+//! Shims do the freezing and thawing, because the agent may be down. They follow the contact file, which this module
+//! writes.
+
+use std::collections::BTreeMap;
+
+use berth_executors::executor::Contact;
+use berth_types::id::AttemptHandle;
+use berth_types::injected_bugs::{Bug, is_injected};
+use berth_types::time::Millis;
+
+use super::{Output, Supervisor};
+use crate::clock::BootTime;
+use crate::effect::Effect;
+use crate::journal::StopCause;
+
+/// Minimum interval between writes to the contact file, unless an attempt expires or is confirmed.
+const CONTACT_WRITE_INTERVAL: Millis = Millis(1_000);
+
+impl Supervisor {
+    /// Marks the attempts whose disconnect timeout has expired.
+    pub(super) fn expire_attempts(&mut self, now: BootTime, out: &mut Vec<Output>) {
+        let contact = self.session.contact();
+        let deadlines =
+            self.attempts.disconnect_timeouts().map(|(timeout, handle)| (contact + timeout, handle));
+        let due: Vec<_> = deadlines.take_while(|(deadline, _)| *deadline <= now).collect();
+        for (deadline, handle) in due {
+            self.expire(handle, deadline, out);
+        }
+    }
+
+    /// Marks the attempts that had expired under the previous agent process.
+    pub(super) fn recover_expired(&mut self, now: BootTime, out: &mut Vec<Output>) {
+        let expired: Vec<(AttemptHandle, BootTime)> = match &self.contact {
+            Some(contact) => {
+                contact.expired.iter().map(|(id, at)| (AttemptHandle(*id), BootTime(*at))).collect()
+            }
+            // Without the file, any of them may be frozen.
+            None => {
+                let freezable = self.attempts.iter().filter(|(_, attempt)| attempt.is_freezable());
+                freezable.map(|(handle, _)| (handle, now)).collect()
+            }
+        };
+        for (handle, at) in expired {
+            self.expire(handle, at, out);
+        }
+    }
+
+    fn expire(&mut self, handle: AttemptHandle, at: BootTime, out: &mut Vec<Output>) {
+        self.attempts.set_expired(handle, Some(at));
+        let Some(attempt) = self.attempts.get(handle) else { return };
+        if !attempt.is_live() || attempt.stopping {
+            return;
+        }
+
+        if attempt.is_freezable() {
+            tracing::warn!(
+                attempt = attempt.name,
+                "the disconnect timeout has expired; freezing the attempt"
+            );
+            return;
+        }
+        let grace = attempt.launch.as_ref().map_or(Millis(0), |launch| launch.disconnect_grace());
+        self.stop(handle, grace, StopCause::Disconnected, out);
+    }
+
+    /// Lets the expired attempts continue that the leader still counts as live.
+    ///
+    /// Contact alone proves nothing, because the servers may have abandoned an attempt before it. Once the session has
+    /// delivered the full desired state, reconciliation has marked all such attempts.
+    pub(super) fn confirm_attempts(&mut self, now: BootTime, out: &mut Vec<Output>) {
+        if !self.session.has_desired_state() && !is_injected(Bug::UnconfirmedThaw) {
+            return;
+        }
+
+        let expired: Vec<_> = self.attempts.expired().collect();
+        for (handle, since) in expired {
+            let Some(attempt) = self.attempts.get(handle) else { continue };
+            // The leader's messages may have waited for this process for longer than the timeout.
+            let is_recent =
+                attempt.disconnect_timeout().is_some_and(|timeout| now < self.session.contact() + timeout);
+            if is_recent && attempt.is_freezable() && !attempt.abandoned && !attempt.killing {
+                self.thaw(handle, now.since(since), out);
+            }
+        }
+    }
+
+    fn thaw(&mut self, handle: AttemptHandle, frozen_for: Millis, out: &mut Vec<Output>) {
+        self.attempts.set_expired(handle, None);
+
+        // The time for which it was frozen does not count toward the attempt's `timeout`.
+        let attempt = self.attempts.update(handle, |attempt| {
+            attempt.state.started = attempt.state.started.map(|(wall, boot)| (wall, boot + frozen_for));
+        });
+        let Some(attempt) = attempt else { return };
+        tracing::info!(attempt = attempt.name, "the leader has confirmed the attempt; thawing it");
+        out.push(Output::Effect(Effect::RecordState { name: attempt.name.clone(), state: attempt.state }));
+    }
+
+    /// Updates the contact file, for the shims and for the next agent process in the same boot. Its time moves backward
+    /// if a maintenance window ends early.
+    pub(super) fn write_contact(&mut self, out: &mut Vec<Output>) {
+        let at_ms = self.session.contact().0;
+        let expired: BTreeMap<u64, u64> =
+            self.attempts.expired().map(|(handle, at)| (handle.0, at.0)).collect();
+        if let Some(written) = &self.contact
+            && at_ms.checked_sub(written.at_ms).is_some_and(|age| age < CONTACT_WRITE_INTERVAL.0)
+            && written.expired == expired
+        {
+            return;
+        }
+
+        let contact = Contact { at_ms, boot_id: self.config.boot_id.clone(), expired };
+        self.contact = Some(contact.clone());
+        out.push(Output::Contact(contact));
+    }
+}
