@@ -83,7 +83,8 @@ impl Launch {
             StopSignal::Winch => Signal::SIGWINCH,
         };
         // `berth-transfer` stops its own child processes, and would report their death as a failure.
-        StopSpec { signal, main_only: scope == StopScope::Main || self.params.program == Program::Transfer }
+        let main_only = scope == StopScope::Main || self.params.program == Program::Transfer;
+        StopSpec { signal, main_only, grace_ms: self.params.runtime.stop_grace.0 }
     }
 
     /// Returns the parameters for enforcing the attempt's disconnect timeout, if it has one.

@@ -1,7 +1,7 @@
 //! Supervises a task. This module is the event loop that copies its output, serves requests and detects its exit.
 //!
 //! [`fork_server`] starts shims. `lifecycle` takes a shim from its launch spec to its exit record.
-//! [`control`] is the socket for the agent's requests, and `termination` stops the task.
+//! [`control`] is the socket for the agent's requests, `termination` stops the task, and [`shutdown`] detects the host's shutdown.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -12,8 +12,6 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{SigSet, Signal};
-use nix::sys::signalfd::{SfdFlags, SignalFd};
 
 use crate::disconnect::DisconnectTimeout;
 use crate::disconnect::watchdog::Watchdog;
@@ -27,11 +25,13 @@ use crate::sandbox::container::Reservation;
 use crate::sandbox::init::Report;
 use crate::sys::{self, Exit, ExitStatus};
 use control::Server;
+use shutdown::Signals;
 use termination::{TaskProcesses, Termination};
 
 pub mod control;
 pub mod fork_server;
 pub(crate) mod lifecycle;
+pub mod shutdown;
 pub(crate) mod termination;
 
 /// How long to keep reading output after the task exits, in case another process holds the pipe open.
@@ -69,13 +69,6 @@ pub(crate) struct TaskResult {
     pub(crate) exit: Option<Exit>,
 }
 
-/// Opens a signalfd(2) for SIGCHLD. All signals must be blocked.
-pub(crate) fn sigchld_fd() -> io::Result<SignalFd> {
-    let mut signals = SigSet::empty();
-    signals.add(Signal::SIGCHLD);
-    Ok(SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?)
-}
-
 #[derive(Debug)]
 pub(crate) struct Supervisor<'a> {
     spec: &'a LaunchSpec,
@@ -90,7 +83,7 @@ pub(crate) struct Supervisor<'a> {
     outputs: [Output; 2],
     control: Server,
     progress: ProgressSocket,
-    signals: &'a SignalFd,
+    signals: &'a Signals,
     stop_with: Option<Pidfd>,
     timeout: Option<DisconnectTimeout>,
     /// Enforces the disconnect timeout even while this thread is blocked on disk I/O. It is not started until
@@ -100,7 +93,7 @@ pub(crate) struct Supervisor<'a> {
     is_preparing: bool,
     /// When to call [`Supervisor::periodic_check`]; `None` if it is not needed.
     next_periodic_check: Option<Instant>,
-    /// The task was stopped because its disconnect timeout expired.
+    /// The task was stopped because its disconnect timeout expired, or because the host is shutting down.
     disconnected: bool,
     /// When the task was frozen, if it has not been thawed since.
     frozen_since: Option<Instant>,
@@ -143,7 +136,7 @@ impl<'a> Supervisor<'a> {
         task: Task,
         control: Server,
         progress: ProgressSocket,
-        signals: &'a SignalFd,
+        signals: &'a Signals,
     ) -> Supervisor<'a> {
         let output = |pipe, stream| Output {
             stream,
@@ -288,7 +281,7 @@ impl<'a> Supervisor<'a> {
         if must_stop {
             self.timeout = None;
             self.watchdog.iter().for_each(Watchdog::mark_stop_requested);
-            self.disconnected = !self.termination.is_stopping();
+            self.disconnected |= !self.termination.is_stopping();
             self.termination.stop(grace);
         }
     }
@@ -436,9 +429,13 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Reaps the child and any adopted orphans.
+    /// Reaps the child and any adopted orphans, and stops the task if the host is shutting down.
     fn reap(&mut self) {
-        while let Ok(Some(_)) = self.signals.read_signal() {}
+        if self.signals.take_shutdown() {
+            self.disconnected |= !self.termination.is_stopping();
+            self.termination.stop(Duration::from_millis(self.spec.stop.grace_ms));
+        }
+
         while let Some((pid, exit)) = sys::reap() {
             if self.termination.on_reaped(pid) {
                 self.exit_status = Some(exit.status);

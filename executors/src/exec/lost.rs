@@ -10,6 +10,7 @@ use berth_shim::process::Process;
 use berth_shim::record::{
     ExitRecord, FailureSource, LAUNCH_SPEC_FILE, LaunchSpec, Outcome, RUN_FILE, Record, RunRecord,
 };
+use berth_shim::supervisor::shutdown::SHUTDOWN_FILE;
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 use nix::sys::signal::{Signal, kill};
@@ -38,7 +39,8 @@ pub(super) fn recorded_boot_id(dir: &Path) -> Option<String> {
 /// reported, if any. `fault` applies only if the attempt certainly never started: `Node` if the shim died, or
 /// `AgentRestart` if the agent restarted before spawning it.
 ///
-/// The kernel kills a task when its shim dies, so a task that ran is reported as killed by SIGKILL.
+/// The kernel kills a task when its shim dies, so a task that ran is reported as killed by SIGKILL, unless
+/// the host was shutting down.
 pub(super) fn clean_up(
     dir: &Path,
     boot_id: &str,
@@ -58,6 +60,7 @@ pub(super) fn clean_up(
     // available.
     let started_ms = run.as_ref().map(|run| run.started_ms).or(started.map(|started| started.0));
     let outcome = match started_ms {
+        Some(_) if dir.join(SHUTDOWN_FILE).exists() => Outcome::Disconnected,
         Some(_) => Outcome::Signaled(9),
         None => {
             let shim_log = fs::read_to_string(dir.join("shim.log")).unwrap_or_default();

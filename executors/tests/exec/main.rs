@@ -9,6 +9,7 @@
 #[path = "../support/attack_scripts.rs"]
 mod attack_scripts;
 
+mod shutdown;
 mod slots;
 mod attacks;
 mod cgroups;

@@ -14,7 +14,7 @@ pub enum Outcome {
     Exited(i32),
     /// Killed by this signal.
     Signaled(i32),
-    /// Stopped because its disconnect timeout expired, or because its container engine went down.
+    /// Stopped because its disconnect timeout expired, or because its host or container engine went down.
     Disconnected,
     /// Failed to start.
     NotStarted { cause: String, source: FailureSource },

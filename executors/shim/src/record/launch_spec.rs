@@ -36,11 +36,13 @@ pub struct StopSpec {
     pub signal: Signal,
     /// If true, only the main process receives the signal. Otherwise, all of the task's processes do.
     pub main_only: bool,
+    /// The grace period if the host shuts down while no agent runs. Every other stop brings its own.
+    pub grace_ms: u64,
 }
 
 impl Default for StopSpec {
     fn default() -> Self {
-        StopSpec { signal: Signal::SIGTERM, main_only: false }
+        StopSpec { signal: Signal::SIGTERM, main_only: false, grace_ms: 0 }
     }
 }
 

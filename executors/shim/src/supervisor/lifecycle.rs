@@ -11,7 +11,6 @@ use std::time::Duration;
 use nix::sys::prctl;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::signal::SigSet;
-use nix::sys::signalfd::SignalFd;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{dup2_stdout, setsid};
 
@@ -28,7 +27,8 @@ use crate::record::{
 use crate::sandbox::rootfs::{SECRETS_IN_SANDBOX, TASK_DIR, TMP_DIR};
 use crate::slot::{IdleSandbox, MemoryMeter, Origin};
 use crate::supervisor::control::Server;
-use crate::supervisor::{self, Supervisor, TaskResult, fork_server};
+use crate::supervisor::shutdown::Signals;
+use crate::supervisor::{Supervisor, TaskResult, fork_server};
 use crate::venv::{BUILDER_DIR, Build};
 use crate::{WRITABLE_LAYER_DIR, clock, sys};
 
@@ -68,7 +68,7 @@ fn run_attempts(dir: &Path, channel: Option<BorrowedFd<'_>>) -> io::Result<()> {
     leave_agent_cgroups(&spec);
     let mut shim = Shim {
         process: Process::current()?,
-        sigchld: supervisor::sigchld_fd()?,
+        signals: Signals::open()?,
         channel,
         idle: None,
         spare: None,
@@ -89,7 +89,7 @@ fn run_attempts(dir: &Path, channel: Option<BorrowedFd<'_>>) -> io::Result<()> {
 /// The state that a shim keeps across attempts.
 struct Shim<'a> {
     process: Process,
-    sigchld: SignalFd,
+    signals: Signals,
     channel: Option<BorrowedFd<'a>>,
     idle: Option<IdleSandbox>,
     spare: Option<SpareCopy>,
@@ -134,7 +134,10 @@ impl Shim<'_> {
         match started {
             Ok((task, build)) => self.supervise(&spec, &dir, task, build, resources)?,
             Err(error) => {
-                let record = ExitRecord::not_started(error.to_string(), error.failure_source());
+                let mut record = ExitRecord::not_started(error.to_string(), error.failure_source());
+                if self.signals.wait_for_shutdown() {
+                    record.outcome = Outcome::Disconnected;
+                }
                 publish_exit_record(resources.exit, &record)?;
                 notify_agent(&format!("failed {error}"));
             }
@@ -161,7 +164,7 @@ impl Shim<'_> {
         notify_agent(&format!("started {}", start.wall_ms));
 
         let child = task.child.as_raw();
-        let mut supervisor = Supervisor::new(spec, task, control, progress, &self.sigchld);
+        let mut supervisor = Supervisor::new(spec, task, control, progress, &self.signals);
         if let Some(warning) = &spec.warning {
             supervisor.log(&format!("warning: {warning}"));
         }
@@ -182,7 +185,10 @@ impl Shim<'_> {
             Some(build) => build_and_run(&mut supervisor, spec, dir, build, &mut origin),
             None => supervisor.run(),
         };
-        let record = exit_record(spec, result, start, meter);
+        let mut record = exit_record(spec, result, start, meter);
+        if !record.stopped && self.signals.wait_for_shutdown() {
+            record.outcome = Outcome::Disconnected;
+        }
         write_exit_record(exit, &record)?;
         if record.has_survivors {
             log_line("some of the task's processes survived SIGKILL");

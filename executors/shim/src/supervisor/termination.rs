@@ -23,7 +23,7 @@ pub(crate) struct TaskProcesses {
 impl TaskProcesses {
     /// Sends the stop signal. The child must not have been reaped yet.
     pub(crate) fn signal_stop(&self) {
-        let StopSpec { signal, main_only } = self.stop;
+        let StopSpec { signal, main_only, .. } = self.stop;
         if self.has_init || main_only {
             let _ = kill(self.child, if self.has_init { Signal::SIGTERM } else { signal });
             return;

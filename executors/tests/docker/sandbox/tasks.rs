@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use berth_executors::executor::{Executor, Launch, Program, Recovered};
 use berth_executors::policy::{Switch, Tenants};
+use berth_shim::record::{RUN_FILE, Record, RunRecord};
 use berth_types::assignment::{FileSource, LaunchFile, Part, Volume};
 use berth_types::job_spec::Port;
 use berth_types::model::ContainerRuntime;
 use berth_types::reason::EndReason;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use super::{Host, Layer, wait_for};
 
@@ -137,4 +140,16 @@ fn bind_in_network(launch: &Launch) -> UdpSocket {
         UdpSocket::bind("0.0.0.0:80").unwrap()
     };
     thread::spawn(bind).join().unwrap()
+}
+
+#[test]
+fn container_stopped_by_shutdown_is_lost_even_if_it_exits_cleanly() {
+    let Some(host) = Host::new() else { return };
+    let mut agent = host.start();
+    let launch = host.script("base", "trap 'exit 0' TERM; sleep 600 & echo up; wait");
+    agent.start_until_up(&launch);
+
+    let run = RunRecord::read(&launch.dir.join(RUN_FILE)).unwrap().unwrap();
+    kill(Pid::from_raw(run.shim.pid), Signal::SIGTERM).unwrap();
+    assert_eq!(agent.wait_ended(&launch).reason, EndReason::NodeLost);
 }
