@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use berth_executors::executor::Contact;
 use berth_types::id::{AttemptHandle, JournalId};
 use berth_types::job_spec::ExecutorKind;
-use berth_types::model::NodeFacts;
+use berth_types::model::{NodeFacts, Unhealthy};
 use berth_types::time::Millis;
 
 pub(crate) use disk_quota::DiskUsers;
@@ -75,6 +75,8 @@ pub struct Supervisor {
     session: Session,
     facts_sent: bool,
     stopping: bool,
+    /// True from the start of a shutdown until the leader has answered it with the node's last assignments.
+    awaits_last_assignments: bool,
     sessions: u64,
     rejected: u64,
     started: u64,
@@ -152,7 +154,7 @@ impl Supervisor {
             Input::QuotaExceeded { blocked, stop } => self.on_quota_exceeded(blocked, stop, now, &mut out),
             Input::EvictForQuota { attempts, uploads } => self.evict_for_quota(&attempts, uploads, &mut out),
             Input::Orphans(kind, names) => self.on_orphans(kind, names, now.boot, &mut out),
-            Input::StopAll => self.stop_all(&mut out),
+            Input::StopAll { grace_max } => self.stop_all(grace_max, &mut out),
             Input::Tick => {}
         }
         self.poll_timers(now, &mut out);
@@ -194,6 +196,12 @@ impl Supervisor {
     /// True when the server has acknowledged all reports.
     pub fn all_reported(&self) -> bool {
         self.reports.is_empty()
+    }
+
+    /// True once [`Input::StopAll`] has left no attempt for which the servers would wait.
+    pub fn has_shut_down(&self) -> bool {
+        let may_get_assignments = self.awaits_last_assignments && self.session.open_id().is_some();
+        self.stopping && self.is_idle() && self.all_reported() && !may_get_assignments
     }
 
     pub fn fence(&self) -> &HighestFence {
@@ -301,6 +309,12 @@ impl Supervisor {
     /// Updates the health status that the node reports. The servers use it to decide whether the node can
     /// accept work.
     fn update_health(&mut self) {
+        if self.stopping {
+            self.config.facts.unhealthy = Some(Unhealthy::SHUTTING_DOWN.to_owned());
+            self.facts_sent = false;
+            return;
+        }
+
         let unhealthy = self.health.reason().map(str::to_owned).or(self.host_problem.clone());
         if self.config.facts.unhealthy == unhealthy {
             return;

@@ -11,6 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
+use berth_agent::AgentHandle;
 use berth_agent::disk::quota;
 use berth_agent::inventory::{Capacity, SharedDir};
 use berth_agent::network::{self, ServiceNetwork};
@@ -66,6 +67,7 @@ pub(crate) struct StartedServer {
 #[derive(Debug)]
 pub(crate) struct StartedAgent {
     pub(crate) name: String,
+    pub(crate) handle: AgentHandle,
     /// The address of `/metrics`.
     pub(crate) metrics: SocketAddr,
     /// One-line warnings about isolation features that this host lacks.
@@ -259,10 +261,10 @@ pub(crate) async fn start_agent(
     let retired = Box::new(move |kind| Some(factory.create(kind)));
     let parts = Deps { executors, disabled: retired, events, registry };
     // Startup blocks: it reads files and recovers earlier attempts.
-    tokio::task::block_in_place(|| runtime::start(settings, parts, tasks))
+    let handle = tokio::task::block_in_place(|| runtime::start(settings, parts, tasks))
         .map_err(|error| startup_error(AGENT, &error))?;
     health.report(AGENT, Status::Ready);
-    Ok(StartedAgent { name, metrics, missing, rootless_summary, _data_dir: data_dir })
+    Ok(StartedAgent { name, handle, metrics, missing, rootless_summary, _data_dir: data_dir })
 }
 
 fn network_config(

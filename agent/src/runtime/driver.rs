@@ -9,6 +9,7 @@ use std::time::Duration;
 use berth_daemon::tasks::Tasks;
 use berth_executors::executor::Event;
 use berth_proto::agent::{FromAgent, from_agent};
+use berth_types::time::Millis;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep_until};
 
@@ -29,16 +30,28 @@ use crate::services::Monitors;
 use crate::staging::Stager;
 use crate::supervisor::handle::{AgentHandle, Request};
 use crate::supervisor::session::SessionId;
-use crate::supervisor::{Input, Output, Supervisor};
+use crate::supervisor::{Input, Output, Stats, Supervisor};
 
 mod cleanup;
 
 /// Interval for emptying the trash.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
-/// Maximum time to wait for all attempts to stop. Longer than the maximum grace period at shutdown.
-const STOP_TIMEOUT: Duration = Duration::from_secs(8);
-/// Maximum time to wait at shutdown for the leader to acknowledge the final status reports.
-const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The limits when the host shuts down. They fit into `TimeoutStopSec` of the packaged systemd unit.
+const HOST_SHUTDOWN: StopLimits =
+    StopLimits { grace_max: Millis::from_secs(60), kill_after: Duration::from_secs(95) };
+/// The limits for [`Config::stop_tasks_on_exit`].
+const AGENT_EXIT: StopLimits =
+    StopLimits { grace_max: Millis::from_secs(5), kill_after: Duration::from_secs(6) };
+/// Maximum time to wait at shutdown for killed attempts to exit, and for the leader to acknowledge the final reports.
+const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long it may take to stop all attempts.
+#[derive(Clone, Copy)]
+struct StopLimits {
+    grace_max: Millis,
+    /// When the remaining attempts are killed. Services drain their connections before their grace period begins.
+    kill_after: Duration,
+}
 
 pub(super) struct Deps {
     pub(super) supervisor: Supervisor,
@@ -90,6 +103,10 @@ impl Driver {
                 biased;
                 () = stop.cancelled() => break,
                 request = requests.recv() => match request {
+                    Some(Request::ShutDown) => {
+                        stop.run_until_cancelled(self.stop_all(HOST_SHUTDOWN, &mut requests)).await;
+                        self.deps.tasks.begin_shutdown();
+                    }
                     Some(request) => self.handle_request(request),
                     None => break,
                 },
@@ -97,32 +114,28 @@ impl Driver {
             }
         }
         if self.deps.config.stop_tasks_on_exit {
-            self.stop_all(&mut requests).await;
+            self.stop_all(AGENT_EXIT, &mut requests).await;
             self.deps.contact.remove();
         }
     }
 
     /// Stops every attempt, then waits until all have exited and the leader has acknowledged their results.
-    async fn stop_all(&mut self, requests: &mut mpsc::Receiver<Request>) {
-        self.handle(Input::StopAll);
-        let started = Instant::now();
-        let mut idle_since = None;
-        loop {
-            let supervisor = &self.deps.supervisor;
-            if supervisor.is_idle() && idle_since.is_none() {
-                idle_since = Some(Instant::now());
-            }
-            let ack_deadline = idle_since.map(|since| since + FINAL_ACK_TIMEOUT);
-            if idle_since.is_some() && supervisor.all_reported() {
-                return;
-            }
-            let end = ack_deadline.unwrap_or(started + STOP_TIMEOUT);
-            if Instant::now() >= end {
-                let live = supervisor.stats().live;
-                let reports = supervisor.stats().reports;
-                tracing::warn!(live, reports, "shutting down before all attempts were stopped and reported");
-                return;
-            }
+    async fn stop_all(&mut self, limits: StopLimits, requests: &mut mpsc::Receiver<Request>) {
+        self.handle(Input::StopAll { grace_max: limits.grace_max });
+        self.serve_until(Supervisor::is_idle, limits.kill_after, requests).await;
+
+        self.handle(Input::StopAll { grace_max: Millis(0) });
+        self.serve_until(Supervisor::has_shut_down, FINAL_ACK_TIMEOUT, requests).await;
+
+        let Stats { live, reports, .. } = self.deps.supervisor.stats();
+        if live + reports > 0 {
+            tracing::warn!(live, reports, "shutting down before all attempts were stopped and reported");
+        }
+    }
+
+    async fn serve_until(&mut self, is_done: fn(&Supervisor) -> bool, timeout: Duration, requests: &mut mpsc::Receiver<Request>) {
+        let end = Instant::now() + timeout;
+        while !is_done(&self.deps.supervisor) && Instant::now() < end {
             tokio::select! {
                 request = requests.recv() => match request {
                     Some(request) => self.handle_request(request),
@@ -153,6 +166,8 @@ impl Driver {
                 }
             }
             Request::Cleanup(within) => self.next_cleanup = self.next_cleanup.min(Instant::now() + within),
+            // The attempts are being stopped already.
+            Request::ShutDown => {}
             // Ignore the error if the requester has gone away.
             Request::Locate(attempt, reply) => drop(reply.send(self.deps.supervisor.locate(attempt))),
             Request::Writers(cursor, reply) => drop(reply.send(self.deps.supervisor.log_sources(cursor))),

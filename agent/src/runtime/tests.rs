@@ -164,6 +164,7 @@ impl Session {
                     self.send(proto::to_agent::Message::ReportsAck(proto::ReportsAck { up_to })).await;
                     return reports.reports;
                 }
+                proto::from_agent::Message::FactsChanged(_) => {}
                 other => panic!("{other:?}"),
             }
         }

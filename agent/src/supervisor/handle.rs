@@ -23,6 +23,8 @@ pub(crate) enum Request {
     Load(berth_proto::agent::LoadReport),
     /// Asks for the next disk cleanup to start within the given duration.
     Cleanup(Duration),
+    /// The host is shutting down.
+    ShutDown,
 }
 
 /// Sends requests to a running agent. Cheap to clone.
@@ -32,6 +34,12 @@ pub struct AgentHandle {
 }
 
 impl AgentHandle {
+    /// Makes the agent stop all attempts because the host is shutting down, report them, and then stop its task group.
+    pub async fn shut_down(&self) {
+        // The queue is closed only if the agent has stopped already.
+        let _ = self.requests.send(Request::ShutDown).await;
+    }
+
     /// Returns the location of an attempt's logs, or `None` if the attempt is unknown or the agent has
     /// stopped.
     pub async fn locate(&self, attempt: AttemptHandle) -> Option<AttemptLocation> {

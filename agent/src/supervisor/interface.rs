@@ -7,6 +7,7 @@ use berth_executors::executor::{Contact, Event};
 use berth_types::id::{AttemptHandle, JournalId};
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{HealthStatus, NodeFacts};
+use berth_types::time::Millis;
 
 use crate::effect::runner::Paths;
 use crate::effect::{Effect, EffectResult};
@@ -68,8 +69,8 @@ pub enum Input {
     },
     /// All orphaned process trees or containers that an executor found. Sent after each scan.
     Orphans(ExecutorKind, Vec<String>),
-    /// The agent is shutting down: stop all attempts and start no more.
-    StopAll,
+    /// The node is shutting down: stop all attempts, with a grace period of at most `grace_max`, and start no more.
+    StopAll { grace_max: Millis },
     /// A timer expired; see [`Supervisor::next_wakeup`](crate::supervisor::Supervisor::next_wakeup).
     Tick,
 }

@@ -18,9 +18,6 @@ use crate::protocol::{Assignment, Intent, Launch};
 use crate::supervisor::attempts::Attempt;
 use crate::supervisor::reconcile::{Action, stop_grace};
 
-/// Maximum grace period for attempts that are stopped by an agent shutdown.
-const SHUTDOWN_GRACE: Millis = Millis(5_000);
-
 impl Supervisor {
     /// Applies actions in order, except that starts are batched at the end so that their specs can be fsynced
     /// together.
@@ -57,11 +54,15 @@ impl Supervisor {
         self.start(starts, now, out);
     }
 
-    /// Accepts and starts attempts, unless the agent is shutting down.
+    /// Accepts and starts attempts. A node that is shutting down hands them back.
     fn start(&mut self, assignments: Vec<Assignment>, now: Now, out: &mut Vec<Output>) {
         if self.stopping {
+            for Assignment { attempt, name, .. } in assignments {
+                self.finish_unstarted(attempt, name, None, EndReason::Preempted, now);
+            }
             return;
         }
+
         let mut accepted = Vec::with_capacity(assignments.len());
         for assignment in assignments {
             let Intent::Start(launch) = &assignment.intent else { continue };
@@ -182,16 +183,22 @@ impl Supervisor {
         }
     }
 
-    pub(super) fn stop_all(&mut self, out: &mut Vec<Output>) {
-        self.stopping = true;
+    pub(super) fn stop_all(&mut self, grace_max: Millis, out: &mut Vec<Output>) {
+        if !self.stopping {
+ self.stopping = true;
+        self.awaits_last_assignments = true;
+        self.update_health();
+}
+
+        // The deadline also applies to attempts that are in a longer grace period already.
         let live: Vec<AttemptHandle> = self
             .attempts
             .iter()
-            .filter(|(_, attempt)| attempt.is_live() && !attempt.stopping)
+            .filter(|(_, attempt)| attempt.is_live() && !attempt.killing)
             .map(|(handle, _)| handle)
             .collect();
         for attempt in live {
-            let grace = stop_grace(&self.attempts, attempt).min(SHUTDOWN_GRACE);
+            let grace = stop_grace(&self.attempts, attempt).min(grace_max);
             self.stop(attempt, grace, StopCause::AgentShutdown, out);
         }
     }
@@ -307,6 +314,14 @@ fn effective_reason(stop: Option<StopCause>, end: &AttemptResult) -> EndReason {
     // A fatal signal may have come from the agent, which kills the attempt if its shim is unresponsive.
     let exited_on_its_own = !end.stopped && !matches!(end.reason, EndReason::FailedSignal(_));
     match (stop, &end.reason) {
+        // A shutdown also makes tasks fail by interrupting their start, or by stopping a neighbor that they need.
+        (Some(StopCause::AgentShutdown), reason) if !reason.is_success() => {
+            EndReason::Preempted
+        }
+        // The servers do not know of this stop, and would blame the task for a start that it has interrupted.
+        (Some(StopCause::Disconnected), EndReason::StartFailed(_) | EndReason::Cancelled(_)) => {
+            EndReason::NodeLost
+        }
         (_, reason @ (EndReason::StartFailed(_) | EndReason::NodeLost)) => reason.clone(),
         (None | Some(StopCause::Requested | StopCause::Cancelled | StopCause::RunTimedOut), reason) => {
             reason.clone()

@@ -112,6 +112,7 @@ impl Supervisor {
                 Ok(None) => {}
                 Ok(Some(mut desired)) => {
                     if desired.full {
+                        self.awaits_last_assignments = false;
                         let volumes = std::mem::take(&mut desired.volumes);
                         out.push(Output::Effect(Effect::RetainVolumes(volumes)));
                     }

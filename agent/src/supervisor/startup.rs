@@ -112,6 +112,7 @@ impl<D: Disk> Recovery<D> {
             session,
             facts_sent: true,
             stopping: false,
+            awaits_last_assignments: false,
             sessions: 0,
             rejected: 0,
             started: 0,

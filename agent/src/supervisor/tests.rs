@@ -5,10 +5,10 @@ use berth_executors::executor::Executor;
 use berth_executors::fake::{FakeExecutor, World};
 use berth_types::command::{AttemptReport, AttemptUpdate};
 use berth_types::id::{ClusterId, EntryId, NodeEpoch};
-use berth_types::reason::EndReason;
+use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Timestamp;
 
-use berth_executors::executor::Event;
+use berth_executors::executor::{AttemptResult, Event};
 use berth_types::model::NodeFacts;
 
 use super::*;
@@ -398,9 +398,30 @@ fn kills_orphans_after_a_minute_but_never_tracked_attempts() {
 fn shutdown_stops_all_attempts_and_starts_none() {
     let mut harness = Harness::connected();
     harness.send_desired(false, vec![start(1)]).unwrap();
-    harness.input(Input::StopAll).unwrap();
+    harness.input(Input::StopAll { grace_max: Millis(5_000) }).unwrap();
     assert!(harness.supervisor().is_idle() && harness.supervisor().all_reported());
     assert_eq!(harness.results(), [(1, EndReason::Preempted)]);
-    harness.send_desired(false, vec![start(2)]).unwrap();
+
+    let is_closed = |message: &FromAgent| matches!(message, FromAgent::FactsChanged(facts) if facts.unhealthy.is_some());
+    assert!(harness.sent.iter().any(is_closed));
+    assert!(!harness.supervisor().has_shut_down(), "an assignment may be on its way");
+
+    harness.send_desired(true, vec![start(2)]).unwrap();
     assert_eq!(harness.world.starts(AttemptHandle(2)), 0);
+    assert_eq!(harness.results().last(), Some(&(2, EndReason::Preempted)));
+    assert!(harness.supervisor().has_shut_down());
+}
+
+#[test]
+fn start_that_a_shutdown_interrupts_uses_no_retry() {
+    for reason in [EndReason::StartFailed("stopped".into()), EndReason::Cancelled("stopped".into())] {
+        let mut harness = Harness::connected();
+        harness.stalled = true;
+        harness.send_desired(false, vec![start(1)]).unwrap();
+        harness.input(Input::StopAll { grace_max: Millis(5_000) }).unwrap();
+
+        let end = AttemptResult::not_started(reason, FailureSource::Task, Timestamp(1));
+        harness.input(Input::Executor(Event::Ended { attempt: AttemptHandle(1), end })).unwrap();
+        assert_eq!(harness.results(), [(1, EndReason::Preempted)]);
+    }
 }

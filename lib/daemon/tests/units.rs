@@ -8,7 +8,7 @@ use std::fs;
 /// Parses a unit file into a map keyed by `Section.Key`, ignoring comments.
 fn unit(name: &str) -> BTreeMap<String, Vec<String>> {
     let path = format!("{}/../../xtask/dist/systemd/{name}.service", env!("CARGO_MANIFEST_DIR"));
-    let text = fs::read_to_string(path).unwrap();
+    let text = fs::read_to_string(path).unwrap().replace("\\\n", " ");
     let mut keys = BTreeMap::<String, Vec<String>>::new();
     let mut section = String::new();
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -50,11 +50,12 @@ fn agent_unit_preserves_tasks_and_delegates_cgroups() {
     );
     let unit = unit("berth-agent");
     // These settings would change the tasks' view of the host, or kill the tasks when the agent stops.
-    for forbidden in
-        ["PrivateTmp", "ProtectSystem", "ProtectHome", "PrivateMounts", "DynamicUser", "User", "ExecStop"]
-    {
+    for forbidden in ["PrivateTmp", "ProtectSystem", "ProtectHome", "PrivateMounts", "DynamicUser", "User"] {
         assert!(!unit.contains_key(&format!("Service.{forbidden}")), "{forbidden}");
     }
+
+    // Only the host's shutdown may stop the tasks.
+    assert!(unit["Service.ExecStop"][0].contains("= stopping ] || exit 0;"));
 }
 
 #[test]

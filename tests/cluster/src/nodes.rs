@@ -6,3 +6,4 @@ mod hostnames;
 mod huge_pages;
 mod lifecycle;
 mod pools;
+mod shutdown;

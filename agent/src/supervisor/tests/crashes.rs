@@ -152,11 +152,7 @@ fn node_is_unhealthy_only_while_its_self_test_fails() {
     let mut harness = Harness::connected();
     harness.send_desired(false, vec![start(1)]).unwrap();
     let reason = EndReason::StartFailed("hostile input".into());
-    let end = berth_executors::executor::AttemptResult::not_started(
-        reason,
-        berth_types::reason::FailureSource::Node,
-        Timestamp(1),
-    );
+    let end = AttemptResult::not_started(reason, FailureSource::Node, Timestamp(1));
     harness.input(Input::Executor(Event::Ended { attempt: AttemptHandle(1), end })).unwrap();
     assert!(!harness.sent.iter().any(|message| matches!(message, FromAgent::FactsChanged(_))));
 

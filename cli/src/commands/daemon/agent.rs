@@ -6,6 +6,7 @@ use berth_daemon::config::Flag;
 use berth_daemon::tasks::Tasks;
 use berth_daemon::{shutdown, telemetry};
 use clap::Args;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::commands::shutdown::wait_for_shutdown;
 use crate::daemons::{self, TaskLifetime};
@@ -51,6 +52,8 @@ impl Agent {
         telemetry::init(&loaded.log).map_err(|error| Failure::other(error.to_string()))?;
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;
+        let mut host_shutdown = signal(SignalKind::user_defined1())?;
+
         let started = daemons::start_agent(
             &loaded.agent,
             &loaded.node_policy(),
@@ -64,6 +67,11 @@ impl Agent {
             tracing::warn!(missing, "task isolation is reduced on this node");
         }
         tracing::info!(node.id = started.name, metrics = %started.metrics, "agent started");
+
+        if tasks.token().run_until_cancelled(host_shutdown.recv()).await.is_some() {
+            tracing::info!(signal = "SIGUSR1", "the host is shutting down; stopping all tasks");
+            started.handle.shut_down().await;
+        }
         wait_for_shutdown(&tasks).await
     }
 

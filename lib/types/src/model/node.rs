@@ -54,6 +54,11 @@ pub struct Unhealthy {
 
 canonical!(Unhealthy { 1: text, 2: since });
 
+impl Unhealthy {
+    /// What an agent reports while it stops all of its tasks, until the next agent process registers.
+    pub const SHUTTING_DOWN: &str = "it is shutting down";
+}
+
 /// A node that an operator removed. Its agent cannot register until the node is readmitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemovedNode {

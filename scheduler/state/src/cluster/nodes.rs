@@ -65,11 +65,21 @@ pub(crate) fn register_node(cx: &mut Change<'_>, mut registration: Registration)
     };
     cx.emit(StateEvent::NodeRegistered { node, epoch });
     on_instance_registered(cx, node);
+    stop_attempts_if_shutting_down(cx, node);
     if reused.is_none() {
         // Do not wait for the timer, or the queue would fill the node before its `per_node` instances exist.
         hooks::wake_node_dependent_services(cx, JobHandle(0));
     }
     Ok(Reply::Registered { node, epoch })
+}
+
+/// Treats a shutdown like the deadline of a drain. The agent stops the attempts in any case, but the rest of their gangs
+/// must be stopped too, before it fails for lack of them.
+fn stop_attempts_if_shutting_down(cx: &mut Change<'_>, handle: NodeHandle) {
+    let node = cx.state.node(handle);
+    if node.facts.unhealthy.as_deref() == Some(Unhealthy::SHUTTING_DOWN) && node.accepts_assignments() {
+        hooks::stop_attempts_on(cx, handle);
+    }
 }
 
 fn renew_node(cx: &mut Change<'_>, handle: NodeHandle, registration: Registration, capacity: Resources) {

@@ -8,7 +8,7 @@ use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{JournalId, NodeEpoch};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{ExecutorKind, ProgramSpec, TaskSpec};
-use berth_types::model::{FileLocation, NodeState, TaskState};
+use berth_types::model::{FileLocation, NodeState, TaskState, Unhealthy};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
 
@@ -277,4 +277,57 @@ fn rejects_removing_node_with_files_of_active_run() {
     assert_eq!(cluster.execute(remove()), Reply::Rejected(rejected));
     cluster.execute(Command::CancelRun { run: cluster.state.run(run).id, skip_finally: false });
     assert_eq!(cluster.execute(remove()), Reply::Done);
+}
+
+/// Starts a run whose directory is on `node`, and returns a pending task that needs the directory.
+fn pin_task_to(cluster: &mut Cluster, node: NodeHandle) -> TaskHandle {
+    let env = vec![("DIR".to_owned(), Template::parse("${run.dir}").unwrap())];
+    let task = |name, after: &[u16]| TaskSpec { env: env.clone(), ..test_task(name, after) };
+    let run = cluster.run(test_job("pinned", vec![task("a", &[]), task("b", &[0])]));
+    let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+    cluster.end(attempt, EndReason::Succeeded);
+    cluster.task(run, 1, 0)
+}
+
+#[test]
+fn draining_node_accepts_tasks_of_its_runs_until_the_deadline() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n1");
+    let task = pin_task_to(&mut cluster, node);
+    cluster.execute(Command::CordonNode { node: "n1".into() });
+    assert_eq!(cluster.place(task, node), None);
+
+    let drain = Some(DrainRequest { stop_after: Some(Millis(1000)), force: false });
+    cluster.execute(Command::DrainNode { node: "n1".into(), drain });
+    assert!(!cluster.state.is_drained(node));
+    let attempt = cluster.place(task, node).unwrap();
+
+    cluster.sleep(Millis(1000));
+    cluster.advance();
+    cluster.end(attempt, EndReason::FailedSignal(15));
+    assert!(cluster.state.is_drained(node));
+    assert_eq!(cluster.place(task, node), None);
+
+    cluster.execute(Command::DrainNode { node: "n1".into(), drain: None });
+    assert!(cluster.place(task, node).is_some());
+}
+
+#[test]
+fn shutdown_stops_attempts_like_a_drain_and_ends_with_the_next_registration() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n1");
+    let task = pin_task_to(&mut cluster, node);
+    let attempt = cluster.place(task, node).unwrap();
+
+    for (problem, keeps_running) in [("the disk is full", true), (Unhealthy::SHUTTING_DOWN, false)] {
+        let mut registration = test_node("n1");
+        registration.facts.unhealthy = Some(problem.to_owned());
+        cluster.execute(Command::RegisterNode(registration));
+        assert_eq!(cluster.is_stoppable(attempt), keeps_running);
+    }
+
+    cluster.end(attempt, EndReason::FailedExit(1));
+    assert_eq!(cluster.place(task, node), None);
+    cluster.node("n1");
+    assert!(cluster.place(task, node).is_some());
 }

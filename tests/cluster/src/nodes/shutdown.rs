@@ -1,0 +1,52 @@
+//! Nodes that shut down, drain or leave while they have work.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use nix::sys::signal::Signal;
+
+use crate::cli::command_line::check_output;
+use crate::harness::cluster::with_cluster;
+use crate::harness::daemon::signal;
+use crate::harness::secure_cluster::SecureServer;
+use crate::harness::waiting::{TIMEOUT, eventually};
+
+/// The first attempt of `a` exits with code 0 when it is stopped. `b` needs the run directory of both attempts.
+const PIPELINE: &str = r#"
+apiVersion: berth/v1
+kind: Job
+name: pipeline
+tasks:
+  - name: a
+    env: { DIR: "${run.dir}" }
+    resources: { cpu: 100m, memory: 16Mi }
+    exec:
+      command: [sh, -c, 'cd $DIR; if [ -e begun ]; then touch done; else touch begun; trap "exit 0" TERM; sleep 600 & echo up; wait; fi']
+  - name: b
+    after: [a]
+    resources: { cpu: 100m, memory: 16Mi }
+    exec: { command: [test, -e, "${run.dir}/done"] }
+"#;
+
+async fn start_pipeline(server: &SecureServer) -> Result<()> {
+    fs::write(server.dir.join("pipeline.yaml"), PIPELINE)?;
+    check_output(&server.local(&["job", "run", "pipeline.yaml"])?, 0, &[])?;
+    eventually("the first attempt", || Ok(server.local(&["logs", "pipeline"])?.stdout.ends_with(b"up\n"))).await
+}
+
+#[test]
+fn shutdown_hands_tasks_back_and_rebooted_node_finishes_their_run() {
+    with_cluster(0, async |cluster| {
+        let server = SecureServer::start(cluster).await?;
+        let mut node = server.node("n1").await?;
+        start_pipeline(&server).await?;
+
+        signal(node.daemon.pid(), Signal::SIGUSR1)?;
+        ensure!(node.daemon.wait_for_exit(TIMEOUT).await?.success());
+        check_output(&server.local(&["node", "show", "n1", "-o", "json"])?, 0, &["shutting down", "\"attempts\": 0"])?;
+
+        drop(node);
+        let _node = server.node("n1").await?;
+        check_output(&server.local(&["run", "wait", "pipeline"])?, 0, &[])
+    });
+}
