@@ -172,7 +172,7 @@ pub fn node(node: &NodeView) -> String {
         (None, _, None) => state.to_owned(),
         (None, _, Some(_)) => format!("{state}, unhealthy"),
         (Some(drain), _, _) if drain.cordon => format!("{state}, cordoned"),
-        (Some(_), 0, _) => format!("{state}, drained"),
+        (Some(drain), 0, _) if !drain.awaits_runs => format!("{state}, drained"),
         (Some(_), _, _) => format!("{state}, draining"),
     }
 }

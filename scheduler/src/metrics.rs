@@ -118,8 +118,11 @@ impl Collector for SchedulerCollector {
             count(unhealthy),
         )?;
         let lost = tables.nodes().iter().filter(|(_, node)| matches!(node.state, NodeState::Lost { .. }));
-        let lost =
-            lost.filter(|(handle, node)| node.drain.is_none() || index.attempts_on(*handle).next().is_some());
+        let lost = lost.filter(|(handle, node)| {
+            node.drain.is_none()
+                || index.attempts_on(*handle).next().is_some()
+                || view.state.drain_awaits_runs(*handle)
+        });
         gauge(
             e,
             "lost_nodes",

@@ -319,8 +319,8 @@ fn effective_reason(stop: Option<StopCause>, end: &AttemptResult) -> EndReason {
             EndReason::Preempted
         }
         // The servers do not know of this stop, and would blame the task for a start that it has interrupted.
-        (Some(StopCause::Disconnected), EndReason::StartFailed(_) | EndReason::Cancelled(_)) => {
-            EndReason::NodeLost
+        (Some(StopCause::AgentShutdown), EndReason::StartFailed(_) | EndReason::Cancelled(_)) => {
+            EndReason::Preempted
         }
         (_, reason @ (EndReason::StartFailed(_) | EndReason::NodeLost)) => reason.clone(),
         (None | Some(StopCause::Requested | StopCause::Cancelled | StopCause::RunTimedOut), reason) => {

@@ -16,7 +16,7 @@ use berth_types::assignment::Discovery;
 use super::Finding;
 use super::survey::{CollectError, Survey};
 use crate::output::{labels, units};
-use crate::view::node::is_revoked;
+use crate::view::node::{has_work, is_revoked};
 
 /// How long a notification is still reported after its delivery was abandoned.
 const ABANDONED_WINDOW_MS: u64 = 24 * 3_600_000;
@@ -227,7 +227,7 @@ fn absent_nodes(nodes: &[NodeView], pools: &[PoolView], findings: &mut Vec<Findi
         findings.push(Finding::problem("no_nodes", "no schedulable nodes", remedy));
     }
     // A fully drained node may have been shut down on purpose.
-    let is_lost = |node: &NodeView| !is_ready(node) && (node.drain.is_none() || node.attempts > 0);
+    let is_lost = |node: &NodeView| !is_ready(node) && (node.drain.is_none() || has_work(node));
     if let Some(lost) = nodes_where(&|node| is_lost(node) && !is_revoked(node)) {
         let remedy = "start the agent; if the host is dead, run `berth node remove --dead NODE` to reschedule \
          its tasks";
@@ -239,11 +239,17 @@ fn absent_nodes(nodes: &[NodeView], pools: &[PoolView], findings: &mut Vec<Findi
         findings.push(Finding::problem("node_revoked", format!("revoked: {revoked}"), remedy));
     }
     let is_draining = |node: &NodeView| {
-        is_ready(node) && node.attempts > 0 && node.drain.as_ref().is_some_and(|drain| !drain.cordon)
+        is_ready(node) && has_work(node) && node.drain.as_ref().is_some_and(|drain| !drain.cordon)
     };
     if let Some(draining) = nodes_where(&is_draining) {
         let remedy = "do not shut the host down yet; `berth node drain NODE --wait` shows what remains, and `--deadline` stops it";
         findings.push(Finding::note("node_draining", format!("still draining: {draining}"), remedy));
+    }
+    let strands_runs = |node: &NodeView| node.runs > 0 && node.drain.is_some() && !has_work(node);
+    if let Some(closed) = nodes_where(&strands_runs) {
+        let text = format!("unfinished runs have their files on a drained or cordoned node: {closed}");
+        let remedy = "run `berth node undrain NODE`, drain it without a deadline to let only them finish, or cancel them";
+        findings.push(Finding::problem("runs_stranded", text, remedy));
     }
     if let Some(drained) =
         nodes_where(&|node| node.drain.is_some() && !is_draining(node) && !is_revoked(node))

@@ -38,6 +38,11 @@ pub(crate) fn list(nodes: &[NodeView]) -> String {
     table.render()
 }
 
+/// Returns true if a node has tasks, or runs for which its drain is waiting.
+pub(crate) fn has_work(node: &NodeView) -> bool {
+    node.attempts > 0 || node.drain.as_ref().is_some_and(|drain| drain.awaits_runs)
+}
+
 pub(crate) fn show(node: &NodeView, now_ms: u64) -> String {
     let host = node.facts.clone().unwrap_or_default();
     let drain = node.drain.as_ref().map(|drain| {
@@ -81,6 +86,7 @@ pub(crate) fn show(node: &NodeView, now_ms: u64) -> String {
         ("certificate", node.certificate.as_ref().map(|own| certificate(own, now_ms)).unwrap_or_default()),
         ("registered", format!("at log index {}", node.epoch)),
         ("tasks", tasks),
+        ("runs", if node.runs == 0 { String::new() } else { format!("{} with files only here", node.runs) }),
         ("run dirs", if host.run_dirs.is_empty() { String::new() } else { run_dirs }),
     ]);
     let mut resources = Table::new(["RESOURCE", "USED", "TOTAL"]).right([1, 2]);
@@ -189,6 +195,7 @@ mod tests {
             unhealthy: None,
         };
         let drain = DrainView {
+            awaits_runs: false,
             by: "ann".into(),
             since_ms: now - 60_000,
             deadline_ms: Some(now + 240_000),

@@ -98,7 +98,7 @@ export const taskState = (task) => (task.state === "ended" ? (task.reason?.kind 
 export function nodeState(node) {
   if (node.state !== "ready") return node.state;
   if (node.drain?.cordon) return "cordoned";
-  if (node.drain) return node.attempts ? "draining" : "drained";
+  if (node.drain) return node.attempts || node.drain.awaits_runs ? "draining" : "drained";
   return node.unhealthy ? "unhealthy" : "ready";
 }
 

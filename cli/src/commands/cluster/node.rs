@@ -46,7 +46,7 @@ pub(crate) enum Node {
         #[arg(add = ArgValueCandidates::new(completion::nodes))]
         name: String,
     },
-    /// Drain a node: place no new tasks on it, move its service instances, and let running tasks finish
+    /// Drain a node: move its service instances, let its tasks and the runs with files on it finish, and place nothing else
     Drain {
         #[arg(add = ArgValueCandidates::new(completion::nodes))]
         name: String,
@@ -56,7 +56,7 @@ pub(crate) enum Node {
         /// Kill tasks without waiting for their `stop_grace`: at the deadline, or immediately if there is none
         #[arg(long)]
         force: bool,
-        /// Wait until the node has no running tasks
+        /// Wait until those tasks and runs have finished or been stopped
         #[arg(long)]
         wait: bool,
         /// With --wait, exit with code 8 after this long; the drain continues
@@ -243,10 +243,12 @@ fn print_status(session: &Session, node: &NodeView) -> Result<Exit, Failure> {
 /// Formats a one-line node status, such as `n1: ready, draining, 3 tasks`.
 fn status_line(node: &NodeView) -> String {
     let tasks = if node.attempts == 0 { "no tasks".to_owned() } else { pluralize(node.attempts, "task") };
-    let deadline = node.drain.as_ref().and_then(|drain| drain.deadline_ms).filter(|_| node.attempts > 0);
-    let deadline =
-        deadline.map(|at| format!(", deadline {}", units::relative(units::now_ms(), at))).unwrap_or_default();
-    berth_spec::escape(&format!("{}: {}, {tasks}{deadline}", node.name, labels::node(node)))
+    let runs = if node.runs == 0 { String::new() } else { format!(", files of {}", pluralize(node.runs, "run")) };
+    let deadline = match node.drain.as_ref().and_then(|drain| drain.deadline_ms) {
+        Some(at) if view::has_work(node) => format!(", deadline {}", units::relative(units::now_ms(), at)),
+        Some(_) | None => String::new(),
+    };
+    berth_spec::escape(&format!("{}: {}, {tasks}{runs}{deadline}", node.name, labels::node(node)))
 }
 
 /// Describes the service instances that are still on a node, and the unready ones for which they may be waiting.
@@ -267,7 +269,7 @@ async fn remaining_instances(client: &Client, node: &str) -> Result<BTreeSet<Str
     Ok(lines)
 }
 
-/// Waits until no task runs on a node. Prints the number of remaining tasks whenever it changes.
+/// Waits until a node is drained. Prints the number of remaining tasks whenever it changes.
 async fn wait_until_drained(
     session: &Session,
     client: &Client,
@@ -280,10 +282,15 @@ async fn wait_until_drained(
     let mut next_explanation = Instant::now() + DRAIN_EXPLAIN_INTERVAL;
     loop {
         match client.node(name).await {
-            Ok(node) if node.attempts == 0 => return print_status(session, &node),
             Ok(node) if node.drain.is_none() => {
                 let message = format!("{}: the drain was cancelled", berth_spec::escape(name));
                 return Err(Failure::new(Exit::QuotaOrConflict, Code::Conflict, message));
+            }
+            Ok(node) if !view::has_work(&node) => {
+                if node.runs > 0 {
+                    session.output.warn("the runs with files on this node have not finished, and wait until it is undrained");
+                }
+                return print_status(session, &node);
             }
             Ok(node) => {
                 if last_reported.replace(node.attempts) != Some(node.attempts) {

@@ -101,6 +101,9 @@ fn lost_node_is_a_problem_unless_drained() {
     let with = |other| checks(|survey| survey.nodes = Some(vec![node("a"), other]));
     let drained = NodeView { drain: Some(DrainView::default()), ..lost("b") };
     assert_eq!(with(drained.clone()), "node_drained");
+    assert_eq!(with(NodeView { runs: 1, ..drained.clone() }), "runs_stranded node_drained");
+    let drain = Some(DrainView { awaits_runs: true, ..DrainView::default() });
+    assert_eq!(with(NodeView { runs: 1, drain, ..node("b") }), "node_draining");
     assert_eq!(
         with(NodeView { attempts: 1, state: NodeState::Ready.into(), ..drained.clone() }),
         "node_draining"

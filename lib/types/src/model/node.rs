@@ -22,7 +22,7 @@ pub struct Node {
     pub facts: Digested<NodeFacts>,
     pub capacity: Resources,
     pub state: NodeState,
-    /// Set while the node is draining and accepts no new tasks.
+    /// Set while the node is cordoned or draining.
     pub drain: Option<Drain>,
     /// The sequence number of the last applied report from the agent's current journal.
     pub reported: u64,
@@ -228,10 +228,12 @@ impl Node {
 
     /// Returns whether a service that runs on the node may restart there. A cordon prevents only new placements.
     pub fn accepts_restarts(&self) -> bool {
-        self.state == NodeState::Ready
-            && !self.is_draining()
-            && self.unhealthy.is_none()
-            && self.accepts_assignments()
+        self.can_start_tasks() && !self.is_draining()
+    }
+
+    /// Returns whether the node would be schedulable without its drain or cordon.
+    pub fn can_start_tasks(&self) -> bool {
+        self.state == NodeState::Ready && self.unhealthy.is_none() && self.accepts_assignments()
     }
 
     /// Returns whether the node may receive assignments. After a restore from backup, it may not until the

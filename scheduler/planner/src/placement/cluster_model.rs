@@ -252,7 +252,14 @@ impl<'a> ClusterModel<'a> {
 
     /// Returns the nodes that are eligible for the next task, ignoring free capacity.
     pub(super) fn eligible(&mut self, pending: &PendingStep<'_>) -> NodeSet {
-        let nodes = self.hosts.for_class(self.state, pending.group.class);
+        let mut nodes = self.hosts.for_class(self.state, pending.group.class);
+        if let Some(home) = pending.group.draining_home
+            && self.state.may_finish_on(pending.step, home)
+            && pending.request.fits_into(&self.state.node(home).capacity)
+        {
+            let home = self.hosts.slot(home).into_iter().collect();
+            nodes.add(&self.hosts.meeting_class(self.state, pending.group.class, home));
+        }
         self.eligible_among(pending, nodes)
     }
 
@@ -320,6 +327,9 @@ impl<'a> ClusterModel<'a> {
         self.hosts.retain_fitting(&mut nodes, pending.request);
         if nodes.is_empty() {
             return None;
+        }
+        if let Some(home) = pending.group.draining_home {
+            nodes.avoid(&self.hosts.slot(home).into_iter().collect());
         }
         let spread =
             pending.group.spreads.then(|| self.state.task_spec(pending.step).placement.spread.as_ref());

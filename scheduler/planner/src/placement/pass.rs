@@ -192,7 +192,8 @@ fn reservations<'a>(
 
 /// Assigns a step's next task or whole gang to free capacity. Returns false and assigns nothing if it does not fit.
 fn assign(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>, preferred: &[Slot]) -> bool {
-    if model.hosts.is_known_unfit(pending.group.class) {
+    // The cache covers only schedulable nodes.
+    if pending.group.draining_home.is_none() && model.hosts.is_known_unfit(pending.group.class) {
         return false;
     }
 

@@ -73,10 +73,12 @@ impl Planner {
                 }
                 StateEvent::NodeRegistered { node, .. }
                 | StateEvent::NodeLost(node)
-                | StateEvent::NodeRemoved(node)
-                | StateEvent::NodeDrainChanged(node)
                 | StateEvent::NodeHealthChanged(node) => {
                     self.hosts.touch(node);
+                }
+                StateEvent::NodeDrainChanged(node) | StateEvent::NodeRemoved(node) => {
+                    self.hosts.touch(node);
+                    state.runs_held_by(node).for_each(|run| self.touch_run(state, run));
                 }
                 StateEvent::PoolApplied => self.hosts = Hosts::of(state),
                 StateEvent::RunCancelling(run)

@@ -82,6 +82,7 @@ pub(in crate::api) fn node(state: &State, handle: NodeHandle) -> v1::NodeView {
         lost_ms,
         drain: node.drain.as_ref().map(|drain| v1::DrainView {
             cordon: drain.cordon,
+            awaits_runs: state.drain_awaits_runs(handle),
             by: drain.by.clone(),
             since_ms: drain.since.0,
             deadline_ms: drain.deadline.map(|deadline| deadline.0),
@@ -91,6 +92,7 @@ pub(in crate::api) fn node(state: &State, handle: NodeHandle) -> v1::NodeView {
         facts: Some(v1::NodeFacts { over_disk_quota: BTreeMap::new(), ..facts::to_proto(&node.facts) }),
         used: named_resources(state, state.index().used_on(handle)),
         attempts: state.index().attempts_on(handle).count() as u64,
+        runs: state.runs_held_by(handle).count() as u64,
         unhealthy: node
             .unhealthy
             .as_ref()

@@ -1,6 +1,6 @@
 //! Data affinity: run directories and volumes that restrict a step's tasks to certain nodes.
 
-use berth_types::id::{JobHandle, NodeHandle, TenantHandle};
+use berth_types::id::{JobHandle, NodeHandle, RunHandle, TenantHandle};
 use berth_types::job_spec::VolumeMount;
 use berth_types::model::{FileLocation, Node, Run, Step, Volume, Writes};
 
@@ -72,6 +72,34 @@ impl State {
         })
     }
 
+    /// Returns the unfinished runs whose run directory is only on this node. Instances of services are replaced
+    /// instead of finishing, so they do not count.
+    pub fn runs_held_by(&self, node: NodeHandle) -> impl Iterator<Item = RunHandle> + '_ {
+        self.index.runs_on(node).filter(|run| self.run(*run).cause.instance_index().is_none())
+    }
+
+    /// Returns true if a node's drain is waiting for the runs that the node holds.
+    pub fn drain_awaits_runs(&self, node: NodeHandle) -> bool {
+        lets_runs_finish(self, self.node(node)) && self.runs_held_by(node).next().is_some()
+    }
+
+    /// Returns true if nothing remains for a node's drain to wait for.
+    pub fn is_drained(&self, node: NodeHandle) -> bool {
+        self.node(node).is_draining() && self.index.attempts_on(node).next().is_none() && !self.drain_awaits_runs(node)
+    }
+
+    /// Returns the node that holds a run, if that node is draining.
+    pub fn draining_home(&self, run: RunHandle) -> Option<NodeHandle> {
+        let run = self.tables.runs().get(run)?;
+        let Some(FileLocation::Node(home)) = run.files else { return None };
+        (run.cause.instance_index().is_none() && self.tables.nodes().get(home)?.is_draining()).then_some(home)
+    }
+
+    /// Returns true if a draining node still accepts a step's tasks, because their run cannot move.
+    pub fn may_finish_on(&self, step: &Step, node: NodeHandle) -> bool {
+        self.draining_home(step.run) == Some(node) && self.node(node).can_start_tasks() && lets_runs_finish(self, self.node(node))
+    }
+
     /// Returns the locations that a step's tasks can write to.
     pub fn writes(&self, step: &Step) -> Writes {
         let volume = self.task_spec(step).volumes.iter().any(|volume| !volume.read_only);
@@ -89,6 +117,13 @@ impl State {
     pub fn volume(&self, tenant: TenantHandle, name: &str) -> Option<&Volume> {
         self.tables.volumes().get(&(tenant, name.to_owned()))
     }
+}
+
+/// Returns true while a node is draining and has not reached its deadline. A revoked node gets no such time.
+fn lets_runs_finish(state: &State, node: &Node) -> bool {
+    let Some(drain) = &node.drain else { return false };
+    let is_revoked = state.identity(&node.name).is_some_and(|identity| identity.revoked);
+    !drain.cordon && !is_revoked && drain.deadline.is_none_or(|deadline| state.time() < deadline)
 }
 
 /// Returns true if a step needs its run directory and the only node that had the directory was removed.

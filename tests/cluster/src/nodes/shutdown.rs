@@ -50,3 +50,19 @@ fn shutdown_hands_tasks_back_and_rebooted_node_finishes_their_run() {
         check_output(&server.local(&["run", "wait", "pipeline"])?, 0, &[])
     });
 }
+
+#[test]
+fn drain_waits_for_runs_with_files_on_the_node_until_its_deadline() {
+    with_cluster(0, async |cluster| {
+        let server = SecureServer::start(cluster).await?;
+        let _node = server.node("n1").await?;
+        start_pipeline(&server).await?;
+
+        let drained = server.local(&["node", "drain", "n1", "--deadline", "0s", "--wait"])?;
+        check_output(&drained, 0, &["drained, no tasks, files of 1 run", "until it is undrained"])?;
+
+        check_output(&server.local(&["node", "drain", "n1", "--wait"])?, 0, &["drained, no tasks\n"])?;
+        check_output(&server.local(&["node", "remove", "n1"])?, 0, &[])?;
+        check_output(&server.local(&["run", "wait", "pipeline"])?, 0, &[])
+    });
+}

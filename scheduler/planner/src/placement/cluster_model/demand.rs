@@ -59,6 +59,8 @@ pub(in crate::placement) struct Group {
     pub(in crate::placement) tenant: TenantHandle,
     pub(in crate::placement) class: ClassHandle,
     pub(super) affinity: Affinity,
+    /// The draining node that holds the tasks' run, and may therefore still accept them.
+    pub(in crate::placement) draining_home: Option<NodeHandle>,
     /// Nodes that lack the binary or image, or that already run a task of the same `distinct` array.
     pub(in crate::placement) excluded: Option<Arc<Vec<NodeHandle>>>,
     pub(super) writes: Writes,
@@ -224,6 +226,7 @@ impl Queued {
             tenant: key.tenant,
             class: state.step_class(step),
             affinity: affinity_of(state, step),
+            draining_home: state.draining_home(step.run),
             excluded: state.excluded_nodes(step),
             writes: state.writes(step),
             timeout: spec.runtime.timeout,

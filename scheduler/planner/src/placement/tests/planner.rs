@@ -315,3 +315,32 @@ fn distinct_array_waits_for_unused_node() {
     leader.planner.assert_matches_fresh(&leader.cluster.state);
     assert_eq!(leader.pass(100), [free]);
 }
+
+#[test]
+fn draining_node_finishes_its_runs_and_takes_no_others() {
+    for (has_other_node, unpinned_on) in [(false, "n1"), (true, "n2")] {
+        let mut leader = TestLeader::new();
+        leader.node(test_node("n1"));
+        let tasks = vec![with_files(test_task("a", &[])), test_task("b", &[0]), with_files(test_task("c", &[1]))];
+        leader.run(test_job("j", tasks));
+        assert_eq!(leader.pass(100), ["n1"]);
+        leader.end_all();
+        leader.planner.assert_matches_fresh(&leader.cluster.state);
+
+        let drain = Some(DrainRequest { stop_after: None, force: false });
+        leader.apply(Command::DrainNode { node: "n1".into(), drain });
+        if has_other_node {
+            leader.node(test_node("n2"));
+        } else {
+            leader.run(test_job("other", vec![test_task("a", &[]), with_files(test_task("b", &[]))]));
+        }
+
+        let node = leader.state().node_named("n1").unwrap();
+        for expected in [unpinned_on, "n1"] {
+            assert!(!leader.state().is_drained(node));
+            assert_eq!(leader.pass(100), [expected]);
+            leader.end_all();
+        }
+        assert!(leader.state().is_drained(node));
+    }
+}

@@ -5,7 +5,7 @@ mod identity;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{AttemptReport, AttemptUpdate, Command, DrainRequest, NodeReport, Placement};
 use berth_types::fixtures::{test_job, test_node, test_task};
-use berth_types::id::{JournalId, NodeEpoch};
+use berth_types::id::{JournalId, NodeEpoch, NodeHandle, TaskHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{ExecutorKind, ProgramSpec, TaskSpec};
 use berth_types::model::{FileLocation, NodeState, TaskState, Unhealthy};
@@ -309,25 +309,5 @@ fn draining_node_accepts_tasks_of_its_runs_until_the_deadline() {
     assert_eq!(cluster.place(task, node), None);
 
     cluster.execute(Command::DrainNode { node: "n1".into(), drain: None });
-    assert!(cluster.place(task, node).is_some());
-}
-
-#[test]
-fn shutdown_stops_attempts_like_a_drain_and_ends_with_the_next_registration() {
-    let mut cluster = Cluster::new();
-    let node = cluster.node("n1");
-    let task = pin_task_to(&mut cluster, node);
-    let attempt = cluster.place(task, node).unwrap();
-
-    for (problem, keeps_running) in [("the disk is full", true), (Unhealthy::SHUTTING_DOWN, false)] {
-        let mut registration = test_node("n1");
-        registration.facts.unhealthy = Some(problem.to_owned());
-        cluster.execute(Command::RegisterNode(registration));
-        assert_eq!(cluster.is_stoppable(attempt), keeps_running);
-    }
-
-    cluster.end(attempt, EndReason::FailedExit(1));
-    assert_eq!(cluster.place(task, node), None);
-    cluster.node("n1");
     assert!(cluster.place(task, node).is_some());
 }

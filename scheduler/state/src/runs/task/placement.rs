@@ -218,6 +218,7 @@ fn check_node(
     }
     if let Some(reason) = node.unschedulable_reason()
         && !cx.state.may_restart_on(step, placement.node)
+        && !cx.state.may_finish_on(step, placement.node)
     {
         return Err(Rejection::NodeUnschedulable(reason.to_owned()));
     }
