@@ -320,7 +320,7 @@ fn blocked_addresses(config: &config::Agent) -> Vec<String> {
 }
 
 /// Returns the server addresses for an agent, including those that it saved if it has joined a cluster.
-fn server_addresses(config: &config::Agent, keys: Option<&Credentials>) -> Vec<String> {
+pub(crate) fn server_addresses(config: &config::Agent, keys: Option<&Credentials>) -> Vec<String> {
     let saved = keys.map(saved_servers).unwrap_or_default();
     if config.servers == config::Agent::default().servers && !saved.is_empty() {
         return saved;

@@ -232,7 +232,7 @@ fn parse_member(text: &str) -> Option<JoinedServer> {
     Some(JoinedServer { id, cluster_id, members: lines.collect::<Option<_>>()? })
 }
 
-fn credentials_error(error: impl std::fmt::Display) -> Failure {
+pub(crate) fn credentials_error(error: impl std::fmt::Display) -> Failure {
     Failure::other(format!("cannot use the TLS credentials: {error}"))
 }
 

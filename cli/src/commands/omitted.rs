@@ -63,6 +63,7 @@ stand_in!(struct agent::Agent, async fn(&Session, &Global), ON_LINUX);
 stand_in!(enum config::Config, fn(&Session), ON_LINUX);
 stand_in!(struct cp::Cp, fn(&Session), USE_TASK);
 stand_in!(struct dev::Dev, async fn(&Session), USE_CLUSTER);
+stand_in!(struct leave::Leave, async fn(&Session), ON_LINUX);
 stand_in!(struct progress::Progress, fn(&Session), PRINT_MARKER);
 stand_in!(struct restore::Recover, async fn(&Session), ON_LINUX);
 stand_in!(struct server::Server, async fn(&Session), USE_CLUSTER);

@@ -26,7 +26,7 @@ use crate::id::{
 };
 use crate::job_spec::{JobSpec, Values};
 use crate::kv::KvWrite;
-use crate::model::{AuditEvent, JobSource, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope, UserIds};
+use crate::model::{Drain, AuditEvent, JobSource, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope, UserIds};
 use crate::time::business::BusinessCalendar;
 use crate::time::{Millis, Timestamp};
 
@@ -567,6 +567,18 @@ pub struct DrainRequest {
 }
 
 canonical!(DrainRequest { 1: stop_after, 2: force });
+
+impl DrainRequest {
+    /// Returns true if this request, made at `now`, would stop a node's work sooner than its current drain does.
+    pub fn tightens(&self, current: Option<&Drain>, now: Timestamp) -> bool {
+        let Some(current) = current.filter(|drain| !drain.cordon) else { return true };
+        let Some(stop_after) = self.stop_after else { return false };
+        let Some(deadline) = current.deadline else { return true };
+
+        let remaining = deadline.since(now);
+        stop_after < remaining || (stop_after == remaining && self.force && !current.force)
+    }
+}
 
 /// The assignment of one task to one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

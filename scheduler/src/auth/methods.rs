@@ -68,6 +68,8 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Audit/List", Action::Manage),
     ("berth.v1.Join/JoinNode", Action::JoinNode),
     ("berth.v1.Join/RenewNode", Action::Serve),
+    ("berth.v1.Join/BeginLeave", Action::Serve),
+    ("berth.v1.Join/Leave", Action::Serve),
     ("berth.v1.Join/JoinServer", Action::JoinServer),
     ("berth.v1.Join/ServerKeys", Action::Operate),
     ("berth.v1.Keys/Status", Action::Read),

@@ -1,4 +1,4 @@
-//! `berth node list | show | cordon | drain | undrain | remove | revoke | admit | bind | unbind`
+//! `berth node list | show | cordon | drain | undrain | remove | leave | revoke | admit | bind | unbind`
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -15,6 +15,7 @@ use serde_json::json;
 use super::binding::BindingFlags;
 use crate::args::duration::DurationArg;
 use crate::commands::completion;
+use crate::commands::daemon::leave::Leave;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;
@@ -77,6 +78,8 @@ pub(crate) enum Node {
         #[arg(long)]
         dead: bool,
     },
+    /// Drain and remove this host's own node, using its certificate instead of a token
+    Leave(Leave),
     /// Revoke the certificate of a compromised node at once, even if it is running tasks
     Revoke {
         #[arg(add = ArgValueCandidates::new(completion::nodes))]
@@ -111,6 +114,7 @@ impl Node {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
         match self {
+            Node::Leave(leave) => Box::pin(leave.run(session)).await,
             Node::List { pool } => {
                 let mut nodes = client.nodes().collect().await?;
                 nodes.retain(|node| pool.as_deref().is_none_or(|pool| view::pool(node) == pool));

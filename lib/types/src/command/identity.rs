@@ -1,5 +1,6 @@
 //! Changes to node identities, and the re-encryption of secrets.
 
+use crate::command::DrainRequest;
 use crate::encoding::Bytes;
 use crate::encoding::canonical::canonical;
 use crate::id::TokenHash;
@@ -20,6 +21,10 @@ pub enum IdentityChange {
     Bind { binding: Option<NodeBinding> },
     /// Revokes the certificate and stops placing tasks on the node.
     Revoke,
+    /// Drains the node at its own request, which cannot relax a drain that is in progress.
+    BeginLeave(DrainRequest),
+    /// Removes a drained node at its own request, revokes its certificate and frees its name.
+    Leave,
 }
 
 canonical!(enum IdentityChange {
@@ -28,6 +33,8 @@ canonical!(enum IdentityChange {
     3: Confirm { 1: certificate, 2: binding },
     4: Bind { 1: binding },
     5: Revoke,
+    6: BeginLeave(drain),
+    7: Leave,
 });
 
 #[derive(Debug, Clone, PartialEq, Eq)]

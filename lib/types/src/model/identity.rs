@@ -26,9 +26,11 @@ pub struct NodeIdentity {
     pub binding: Option<NodeBinding>,
     /// The token of the latest join. Until the node registers, that token may repeat the join.
     pub token: Option<TokenHash>,
+    /// Whether the node has removed itself. Its binding then applies only if an operator readmits the same host.
+    pub has_left: bool,
 }
 
-canonical!(NodeIdentity { 1: certificate, 2: renewing, 3: revoked, 4: binding, 5: token });
+canonical!(NodeIdentity { 1: certificate, 2: renewing, 3: revoked, 4: binding, 5: token, 6: has_left });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeCertificate {

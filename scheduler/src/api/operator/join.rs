@@ -1,4 +1,4 @@
-//! The `Join` service: servers and agents exchange a join token for a certificate, and agents renew theirs.
+//! The `Join` service: servers and agents exchange a join token for a certificate, and nodes renew theirs or leave.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,10 +12,11 @@ use berth_raft::membership::{MemberId, Suffrage};
 use berth_state::{CertificateStatus, State};
 use berth_tls::{Certificate, CertificateRequest, Credentials, Identity, Keyring};
 use berth_types::command::reply::Reply;
-use berth_types::command::{Command, IdentityChange, NodeJoin};
+use berth_types::command::{Command, DrainRequest, IdentityChange, NodeJoin};
 use berth_types::encoding::stored;
 use berth_types::model::{CertificateClaims, CertificateSerial, JoinTerms, NodeBinding};
 use berth_types::name::NameKind;
+use berth_types::time::Millis;
 use tonic::{Request, Response, Status};
 
 use super::is_address;
@@ -93,6 +94,39 @@ impl Join for Api {
             let _ = tokio::time::timeout(RENEWAL_WAIT, keys.changed()).await;
         }
         Ok(Response::new(v1::RenewNodeReply { issued }))
+    }
+
+    async fn begin_leave(&self, request: Request<v1::BeginLeaveRequest>) -> Result<Response<v1::BeginLeaveReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let name = calling_node(&admitted)?;
+        let stop_after = request.stop_after_ms.or(request.force.then_some(0)).map(Millis);
+        let drain = DrainRequest { stop_after, force: request.force };
+
+        // The node polls with this method, and most of its calls change nothing.
+        let mut view = admitted.read(false).await?;
+        let node = view.state.node_named(name).map(|node| view.state.node(node));
+        if node.is_some_and(|node| drain.tightens(node.drain.as_ref(), view.state.time())) {
+            let change = IdentityChange::BeginLeave(drain);
+            admitted.write(None, Command::ChangeIdentity { node: name.to_owned(), change }).await?;
+            view = admitted.read(false).await?;
+        }
+
+        let state = &view.state;
+        Ok(Response::new(match state.node_named(name) {
+            Some(node) => v1::BeginLeaveReply {
+                drained: state.is_drained(node),
+                attempts: state.index().attempts_on(node).count() as u64,
+                runs: state.runs_held_by(node).count() as u64,
+            },
+            None => v1::BeginLeaveReply { drained: true, attempts: 0, runs: 0 },
+        }))
+    }
+
+    async fn leave(&self, request: Request<v1::LeaveRequest>) -> Result<Response<v1::LeaveReply>, Status> {
+        let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let node = calling_node(&admitted)?.to_owned();
+        admitted.write(None, Command::ChangeIdentity { node, change: IdentityChange::Leave }).await?;
+        Ok(Response::new(v1::LeaveReply {}))
     }
 
     async fn join_server(
@@ -211,6 +245,15 @@ impl<'a> Issuer<'a> {
         let claims = CertificateClaims { serial, binding: binding.cloned() };
         self.issue(&Identity::Node(name), &stored::write(&claims, u32::MAX))
     }
+}
+
+/// Returns the name of the node whose certificate has authenticated a request.
+fn calling_node<'a>(admitted: &'a Authorized<'_>) -> Result<&'a str, Status> {
+    let Some(Identity::Node(name)) = admitted.certificate() else {
+        let message = "only a node with a certificate can leave; use `berth node drain` and `berth node remove`";
+        return Err(error_status(ErrorCode::Denied, message));
+    };
+    Ok(name)
 }
 
 /// Returns the client certificate of a request's connection, even if the request authenticates with a token.

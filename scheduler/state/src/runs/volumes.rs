@@ -223,8 +223,8 @@ pub(crate) fn check_volumes_on(cx: &Change<'_>, node: NodeHandle, name: &str) ->
         return Ok(());
     }
     Err(Rejection::InUse(format!(
-        "node `{name}` has volumes ({}); delete them with `berth volume delete`, or pass \
-             `--dead` to discard them all",
+        "node `{name}` has volumes ({}); delete them with `berth volume delete`, or stop the agent and \
+             discard them all with `berth node remove --dead {name}`",
         names.join(", ")
     )))
 }

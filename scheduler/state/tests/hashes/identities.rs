@@ -1,7 +1,7 @@
 //! Hash examples for node identities and re-encrypted secrets.
 
 use berth_types::command::reply::Reply;
-use berth_types::command::{Command, IdentityChange, NodeJoin, ReencryptedValue};
+use berth_types::command::{Command, DrainRequest, IdentityChange, NodeJoin, ReencryptedValue};
 use berth_types::encoding::Bytes;
 use berth_types::id::TokenHash;
 use berth_types::model::{
@@ -24,6 +24,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
             revoked: true,
             binding: binding.clone(),
             token: Some(TokenHash(5)),
+            has_left: true,
         },
     );
     hashes.add("certificate-claims", &CertificateClaims { serial, binding: binding.clone() });
@@ -43,6 +44,8 @@ pub(crate) fn add(hashes: &mut Hashes) {
         IdentityChange::Confirm { certificate, binding: binding.clone() },
         IdentityChange::Bind { binding },
         IdentityChange::Revoke,
+        IdentityChange::BeginLeave(DrainRequest { stop_after: None, force: true }),
+        IdentityChange::Leave,
     ];
     hashes.add_all(
         "change-identity",

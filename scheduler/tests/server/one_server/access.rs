@@ -205,6 +205,8 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Audit/List", None),
         ("berth.v1.Join/JoinNode", Some(Invalid)),
         ("berth.v1.Join/RenewNode", Some(Invalid)),
+        ("berth.v1.Join/BeginLeave", Some(ErrorCode::Denied)),
+        ("berth.v1.Join/Leave", Some(ErrorCode::Denied)),
         ("berth.v1.Join/JoinServer", Some(Invalid)),
         ("berth.v1.Join/ServerKeys", Some(ErrorCode::Denied)),
         ("berth.v1.Keys/Status", None),

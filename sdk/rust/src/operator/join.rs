@@ -1,7 +1,10 @@
-//! Adds agents and servers to a cluster.
+//! Adds agents and servers to a cluster, and lets nodes leave it.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use berth_proto::v1::join_client::JoinClient;
-use berth_proto::v1::{IssuedCertificate, JoinNodeRequest, JoinServerRequest, ServerKeysRequest};
+use berth_proto::v1::{BeginLeaveReply, BeginLeaveRequest, LeaveRequest, IssuedCertificate, JoinNodeRequest, JoinServerRequest, ServerKeysRequest};
 use berth_tls::{CredentialBundle, HostKey, Keyring, SignedEpoch};
 
 use crate::client::idempotency_key::IdempotencyKey;
@@ -37,6 +40,36 @@ impl Client {
         let request = JoinNodeRequest { node: node.to_owned(), public_key: key.public_key().to_vec().into() };
         let reply = self.read(call!(JoinClient::join_node, request)).await?;
         Ok(JoinedNode { credentials: reply.issued.map(bundle).transpose()?, servers: reply.servers })
+    }
+
+    /// Drains the node whose certificate this client has, and returns the progress. Repeating the call never postpones
+    /// the deadline. With `force`, tasks are killed at the deadline, or at once if there is none.
+    ///
+    /// # Errors
+    /// Returns [`Error::Token`] if the certificate is not valid.
+    pub async fn begin_leave(&self, deadline: Option<Duration>, force: bool) -> Result<BeginLeaveReply, Error> {
+        let stop_after_ms = deadline.map(|deadline| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
+        let request = BeginLeaveRequest { stop_after_ms, force };
+        self.read(call!(JoinClient::begin_leave, request)).await
+    }
+
+    /// Removes this client's node and revokes its certificate. Call this as soon as [`Client::begin_leave`] reports that
+    /// the node is drained.
+    ///
+    /// # Errors
+    /// Returns [`Error::Conflict`] if the node is not drained or has a volume.
+    pub async fn leave(&self) -> Result<(), Error> {
+        let tries = AtomicU32::new(0);
+        let reply = self.read(|connection| {
+            tries.fetch_add(1, Ordering::Relaxed);
+            async move { JoinClient::new(connection).leave(LeaveRequest {}).await }
+        });
+
+        match reply.await {
+            // The revocation can close the connection before the reply, and then rejects the retry.
+            Err(Error::Token(_)) if tries.load(Ordering::Relaxed) > 1 => Ok(()),
+            result => result.map(drop),
+        }
     }
 
     /// Adds a server with the peer address `address` to the cluster and requests its certificate. Repeating

@@ -66,3 +66,27 @@ fn drain_waits_for_runs_with_files_on_the_node_until_its_deadline() {
         check_output(&server.local(&["run", "wait", "pipeline"])?, 0, &[])
     });
 }
+
+#[test]
+fn node_leaves_with_its_certificate_and_reimaged_host_takes_its_name() {
+    with_cluster(0, async |cluster| {
+        let server = SecureServer::start(cluster).await?;
+        let node = server.joined_node("vm", &["--attributes", "zone=first-image"]).await?;
+        let data_dir = node.data_dir.clone();
+        start_pipeline(&server).await?;
+
+        let mut leave = server.command(&server.port);
+        leave.env_remove("BERTH_SERVER").args(["node", "leave", "--deadline", "0s", "--data-dir"]).arg(&data_dir);
+        check_output(&leave.output()?, 0, &["vm: removed", "1 unfinished run"])?;
+        check_output(&server.local(&["node", "show", "vm"])?, 4, &[])?;
+        check_output(&server.local(&["run", "wait", "pipeline"])?, 20, &[])?;
+        ensure!(String::from_utf8(leave.output()?.stderr)?.contains("revoked"));
+
+        drop(node);
+        fs::rename(&data_dir, data_dir.with_extension("old"))?;
+        let _node = server.joined_node("vm", &[]).await?;
+        let shown = String::from_utf8(server.local(&["node", "show", "vm"])?.stdout)?;
+        ensure!(!shown.contains("first-image") && !shown.contains("drain"), "{shown}");
+        Ok(())
+    });
+}

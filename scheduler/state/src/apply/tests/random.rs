@@ -5,7 +5,7 @@ mod control;
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{
-    AttemptReport, AttemptUpdate, Command, Delivery, DeliveryResult, DrainRequest, Fire, FireDecision,
+    AttemptReport, AttemptUpdate, Command, Delivery, DeliveryResult, DrainRequest, Fire, FireDecision, IdentityChange,
     MarkTask, NodeReport, PauseRequest, Placement, Registration, RetentionUpdate, RetryRun, TenantSpec,
 };
 use berth_types::fixtures::{image_report, test_job, test_node, test_task};
@@ -41,6 +41,7 @@ pub(crate) enum Step {
     Lose { node: u8, stale: bool },
     Drain { node: u8, drain: Option<Option<u64>> },
     Remove { node: u8, dead: bool },
+    Leave { node: u8, begin: Option<u64> },
     Admit(u8),
     Abandon { node: u8, silent_for: u64 },
     Maintenance(Option<u64>),
@@ -79,6 +80,7 @@ pub(crate) fn step() -> impl Strategy<Value = Step> {
         1 => (0u8..4, prop::option::of(prop::option::of(0u64..5000)))
             .prop_map(|(node, drain)| Step::Drain { node, drain }),
         1 => (0u8..4, any::<bool>()).prop_map(|(node, dead)| Step::Remove { node, dead }),
+        1 => (0u8..4, prop::option::of(0u64..3)).prop_map(|(node, begin)| Step::Leave { node, begin }),
         1 => (0u8..4).prop_map(Step::Admit),
         1 => (0u8..4, 0u64..40_000).prop_map(|(node, silent_for)| Step::Abandon { node, silent_for }),
         1 => prop::option::of(0u64..100_000).prop_map(Step::Maintenance),
@@ -255,6 +257,11 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
             drain: drain.map(|stop_after| DrainRequest { stop_after: stop_after.map(Millis), force: false }),
         },
         Step::Remove { node, dead } => Command::RemoveNode { node: node_name(node), dead: *dead },
+        Step::Leave { node, begin } => {
+            let drain = begin.map(|seconds| DrainRequest { stop_after: Some(Millis::from_secs(seconds)), force: false });
+            let change = drain.map_or(IdentityChange::Leave, IdentityChange::BeginLeave);
+            Command::ChangeIdentity { node: node_name(node), change }
+        }
         Step::Admit(node) => Command::AdmitNode { node: node_name(node) },
         Step::Abandon { node, silent_for } => {
             let disconnected =

@@ -123,6 +123,15 @@ pub(in crate::cluster) fn set_node_state(cx: &mut Change<'_>, handle: NodeHandle
     }
 }
 
+/// Removes a node whose host will not return, and gives up its attempts and files.
+pub(in crate::cluster) fn discard_node(cx: &mut Change<'_>, handle: NodeHandle) {
+    if cx.state.index.attempts_on(handle).next().is_none() && !cx.state.has_files(handle) {
+        return delete_node(cx, handle);
+    }
+    set_node_state(cx, handle, NodeState::Dead);
+    evacuate(cx, handle);
+}
+
 /// Deletes the record of a node that has no attempts or files.
 pub(in crate::cluster) fn delete_node(cx: &mut Change<'_>, handle: NodeHandle) {
     let node = Arc::clone(cx.state.tables.nodes().get(handle).expect("the node exists"));

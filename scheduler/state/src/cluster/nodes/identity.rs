@@ -1,4 +1,4 @@
-//! `ChangeIdentity`: joins, renewals, revocations and bindings of nodes (ADR 79).
+//! `ChangeIdentity`: joins, renewals, revocations, bindings and departures of nodes (ADR 79, ADR 175).
 
 use std::collections::BTreeSet;
 
@@ -7,8 +7,10 @@ use berth_types::command::{DrainRequest, IdentityChange, NodeJoin, Registration}
 use berth_types::model::{
     CertificateSerial, NodeBinding, NodeCertificate, NodeFacts, NodeIdentity, NodeState,
 };
+use berth_types::time::Millis;
 
-use super::{NODES_MAX, allow_journals, drain_node, register_node};
+use super::disconnect::discard_node;
+use super::{NODES_MAX, allow_journals, deny_node, drain_node, register_node, request_drain};
 use crate::cluster::certificates::{CertificateStatus, is_lost_join};
 use crate::cluster::tables;
 use crate::hooks;
@@ -35,8 +37,12 @@ pub(crate) fn change_identity(
             }
             check_binding_tenants(cx, binding.as_ref())?;
             bind(cx, node, binding)?;
+            // The operator means this binding for the next host of the name.
+            tables::identities::update(cx.state, &node.to_owned(), |identity| identity.has_left = false);
         }
         IdentityChange::Revoke => revoke_and_cordon(cx, node)?,
+        IdentityChange::BeginLeave(request) => return begin_leave(cx, node, request),
+        IdentityChange::Leave => leave(cx, node)?,
     }
     Ok(Reply::Done)
 }
@@ -52,7 +58,8 @@ fn join_node(cx: &mut Change<'_>, name: &str, join: NodeJoin) -> Result<Reply, R
                  node's certificate with a token from `berth operator join-token agent --node {name}`"
         )));
     }
-    let sets_binding = if join.may_replace { join.binding.is_some() } else { !is_retry };
+    let has_left = cx.state.identity(name).is_some_and(|identity| identity.has_left);
+    let sets_binding = if join.may_replace { has_left || join.binding.is_some() } else { !is_retry };
     if sets_binding {
         bind(cx, name, join.binding)?;
     }
@@ -144,6 +151,44 @@ fn revoke_and_cordon(cx: &mut Change<'_>, name: &str) -> Result<(), Rejection> {
     if cx.state.node_named(name).is_some_and(|node| cx.state.node(node).drain.is_none()) {
         drain_node(cx, name, Some(DrainRequest { stop_after: None, force: false }))?;
     }
+    Ok(())
+}
+
+fn begin_leave(cx: &mut Change<'_>, name: &str, request: DrainRequest) -> Result<Reply, Rejection> {
+    let handle = cx.state.node_named(name).ok_or_else(|| Rejection::UnknownNode(name.to_owned()))?;
+    let current = cx.state.node(handle).drain.as_ref();
+    if !request.tightens(current, cx.now) {
+        return Ok(Reply::Done);
+    }
+
+    // Until its deadline, the drain would let tasks onto a node that an operator has closed to them.
+    let is_cordoned = current.is_some_and(|drain| drain.cordon);
+    if is_cordoned && request.stop_after != Some(Millis(0)) && cx.state.runs_held_by(handle).next().is_some() {
+        return Err(Rejection::InUse(format!(
+            "cannot finish the runs on node `{name}`: it is cordoned; ask an operator to drain it, or give them up with \
+             `--deadline 0s`"
+        )));
+    }
+
+    let force = request.force || current.is_some_and(|drain| drain.force);
+    request_drain(cx, name, Some(DrainRequest { force, ..request }))
+}
+
+/// Removes a drained node. Its host is about to disappear, so the runs that have missed the deadline lose their files.
+fn leave(cx: &mut Change<'_>, name: &str) -> Result<(), Rejection> {
+    // A host may have joined without ever registering.
+    if let Some(handle) = cx.state.node_named(name) {
+        if !cx.state.is_drained(handle) {
+            return Err(Rejection::NodeInService(name.to_owned()));
+        }
+        hooks::check_volumes_on(cx, handle, name)?;
+
+        deny_node(cx, handle);
+        discard_node(cx, handle);
+    }
+
+    revoke_certificate(cx, name);
+    tables::identities::update(cx.state, &name.to_owned(), |identity| identity.has_left = true);
     Ok(())
 }
 

@@ -15,7 +15,7 @@ use berth_types::model::{
 };
 use berth_types::time::Timestamp;
 
-use crate::cluster::nodes::disconnect::{delete_node, evacuate, set_node_state};
+use crate::cluster::nodes::disconnect::discard_node;
 use crate::cluster::nodes::drain_node;
 use crate::cluster::nodes::identity::{forget_identity, revoke_certificate};
 use crate::cluster::tables;
@@ -184,11 +184,7 @@ fn handle_provider_response(cx: &mut Change<'_>, name: &str, call: ProviderCall,
 fn abandon_instance(cx: &mut Change<'_>, name: &str) {
     revoke_certificate(cx, name);
     let Some(node) = cx.state.node_named(name) else { return };
-    if cx.state.index.attempts_on(node).next().is_none() && !cx.state.has_files(node) {
-        return delete_node(cx, node);
-    }
-    set_node_state(cx, node, NodeState::Dead);
-    evacuate(cx, node);
+    discard_node(cx, node);
 }
 
 /// Updates the pool instance, if there is one, for a node that has just registered.

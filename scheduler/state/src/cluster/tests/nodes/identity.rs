@@ -4,11 +4,12 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Command, DrainRequest, IdentityChange, NodeJoin, TenantSpec};
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{NodeHandle, RunHandle, TokenHash};
-use berth_types::job_spec::JobSpec;
+use berth_types::job_spec::{JobSpec, TaskSpec, VolumeMount};
 use berth_types::model::{CertificateSerial, NodeBinding, NodeCertificate, NodeIdentity};
 use berth_types::reason::EndReason;
-use berth_types::time::Timestamp;
+use berth_types::time::{Millis, Timestamp};
 
+use super::pin_task_to;
 use crate::cluster::certificates::CertificateStatus::{Revoked, Superseded, Unknown, Valid};
 use crate::recovery::tests::original::OriginalCluster;
 use crate::testing::{Cluster, Fixture, submit};
@@ -78,7 +79,9 @@ fn revoked_node_gets_no_more_tasks() {
     let serial = cluster.join("n1", None);
     let node = cluster.node("n1");
     let run = cluster.run(job_of("default"));
+    let pinned = pin_task_to(&mut cluster, node);
     assert_eq!(cluster.change_identity("n1", IdentityChange::Revoke), Reply::Done);
+    assert_eq!(cluster.place(pinned, node), None);
     assert_eq!(cluster.state.certificate_status("n1", serial), Revoked);
     assert!(!cluster.accepts_placement(run, node));
 }
@@ -201,4 +204,107 @@ fn only_the_same_token_can_repeat_the_join_of_an_unregistered_host() {
     assert!(matches!(cluster.change_identity("n1", join(2)), Reply::Rejected(Rejection::InUse(_))));
     assert!(matches!(cluster.change_identity("n1", join(1)), Reply::Joined { .. }));
     assert_eq!(cluster.state.binding("n1"), Some(&bound_to("default")));
+}
+
+fn begin_leave(seconds: Option<u64>, force: bool) -> IdentityChange {
+    IdentityChange::BeginLeave(DrainRequest { stop_after: seconds.map(Millis::from_secs), force })
+}
+
+#[test]
+fn node_leaves_once_drained_and_runs_that_miss_the_deadline_fail() {
+    let mut cluster = Cluster::new();
+    let serial = cluster.join("n1", None);
+    let node = cluster.node("n1");
+    let leaves = |cluster: &mut Cluster| cluster.change_identity("n1", IdentityChange::Leave) == Reply::Done;
+    assert!(!leaves(&mut cluster), "it is in service");
+
+    let task = pin_task_to(&mut cluster, node);
+    cluster.change_identity("n1", begin_leave(None, false));
+    assert!(!leaves(&mut cluster), "it holds a run");
+
+    let attempt = cluster.place(task, node).unwrap();
+    cluster.change_identity("n1", begin_leave(Some(0), false));
+    assert!(!leaves(&mut cluster), "its task is still stopping");
+
+    cluster.end(attempt, EndReason::FailedSignal(15));
+    assert!(leaves(&mut cluster));
+    assert_eq!(cluster.state.node_named("n1"), None);
+    assert_eq!(cluster.state.certificate_status("n1", serial), Revoked);
+    assert!(cluster.state.index.active_runs().is_empty());
+}
+
+#[test]
+fn node_with_a_volume_cannot_leave() {
+    let mut cluster = Cluster::new();
+    let serial = cluster.join("n1", None);
+    let node = cluster.node("n1");
+    let volumes = vec![VolumeMount { name: "data".into(), path: "/data".into(), read_only: false, shared: false }];
+    let run = cluster.run(test_job("j", vec![TaskSpec { volumes, ..test_task("a", &[]) }]));
+    let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+    cluster.end(attempt, EndReason::Succeeded);
+
+    cluster.change_identity("n1", begin_leave(Some(0), true));
+    let reply = cluster.change_identity("n1", IdentityChange::Leave);
+    assert!(matches!(reply, Reply::Rejected(Rejection::InUse(_))), "{reply:?}");
+    assert_eq!(cluster.state.certificate_status("n1", serial), Valid);
+}
+
+#[test]
+fn node_can_only_tighten_its_drain() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n1");
+    cluster.execute(Command::CordonNode { node: "n1".into() });
+
+    for (seconds, force, is_applied) in [
+        (None, false, true),
+        (Some(60), false, true),
+        (None, false, false),
+        (Some(90), true, false),
+        (Some(0), false, true),
+        (Some(0), false, false),
+        (Some(0), true, true),
+        (Some(0), false, false),
+    ] {
+        let before = cluster.state.node(node).drain.clone();
+        cluster.sleep(Millis(1));
+        cluster.change_identity("n1", begin_leave(seconds, force));
+        assert_eq!(cluster.state.node(node).drain != before, is_applied, "{seconds:?}, {force}");
+    }
+}
+
+#[test]
+fn only_the_same_host_keeps_the_binding_of_a_node_that_left() {
+    let after_leaving = || {
+        let mut cluster = Cluster::new();
+        cluster.add_tenant_acme();
+        cluster.join("n1", Some(bound_to("acme")));
+        cluster.node("n1");
+        cluster.change_identity("n1", begin_leave(None, false));
+        assert_eq!(cluster.change_identity("n1", IdentityChange::Leave), Reply::Done);
+        cluster
+    };
+
+    for may_replace in [false, true] {
+        let mut cluster = after_leaving();
+        assert!(matches!(cluster.try_join("n1", may_replace, None), Reply::Joined { .. }));
+        assert_eq!(cluster.state.binding("n1"), None);
+    }
+
+    let mut cluster = after_leaving();
+    cluster.execute(Command::AdmitNode { node: "n1".into() });
+    assert_eq!(cluster.state.binding("n1"), Some(&bound_to("acme")));
+}
+
+#[test]
+fn cordoned_node_gets_no_tasks_by_leaving() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n1");
+    let task = pin_task_to(&mut cluster, node);
+    cluster.execute(Command::CordonNode { node: "n1".into() });
+
+    for seconds in [None, Some(60), Some(0)] {
+        cluster.change_identity("n1", begin_leave(seconds, false));
+        assert_eq!(cluster.place(task, node), None);
+    }
+    assert!(cluster.state.is_drained(node));
 }
