@@ -40,7 +40,7 @@ jobs:
         # A test of xtask checks that this list is complete.
         suite: [
           default, airflow, cgroup-v2, client, cluster, connectors, counts, databases, docker, docs, images, mongodb, packages,
-          python, remote, sdk-examples, search, service-examples, services, simulation, stores, upgrade, web
+          python, remote, sdk-examples, search, service-examples, services, simulation, stores, systemd, upgrade, web
         ]
     steps:
       - uses: actions/checkout@v4

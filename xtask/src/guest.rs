@@ -1,4 +1,4 @@
-//! Runs the cgroup v2 tests in a QEMU guest.
+//! Runs the cgroup v2 tests, and the test of a real shutdown, in QEMU guests.
 //!
 //! Many hosts mount cgroup v1 hierarchies, which cannot be removed at runtime, so these tests run in a small
 //! guest with a stock kernel and only cgroup v2. The guest uses software emulation because nested
@@ -83,6 +83,15 @@ pub(crate) fn require(host: &Host) -> Result<()> {
 
 pub(crate) fn run_tests() -> Result<()> {
     TESTS.iter().try_for_each(|(name, filters)| test(name, filters))
+}
+
+/// Reboots a guest that runs the debug build under the packaged systemd units.
+pub(crate) fn test_shutdown() -> Result<()> {
+    run_command(&mut cargo(&["build", "--quiet", "--workspace", "--bin", "berth"]))?;
+
+    let target = workspace::target();
+    let arguments = [target.join("debug/berth"), target.join("guest/systemd")];
+    run_command(command("bash", &["tests/systemd/machine"]).args(arguments))
 }
 
 /// Builds a test target and runs it in the guest.

@@ -70,7 +70,9 @@ pub enum Input {
     /// All orphaned process trees or containers that an executor found. Sent after each scan.
     Orphans(ExecutorKind, Vec<String>),
     /// The node is shutting down: stop all attempts, with a grace period of at most `grace_max`, and start no more.
-    StopAll { grace_max: Millis },
+    StopAll {
+        grace_max: Millis,
+    },
     /// A timer expired; see [`Supervisor::next_wakeup`](crate::supervisor::Supervisor::next_wakeup).
     Tick,
 }

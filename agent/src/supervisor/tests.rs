@@ -402,7 +402,8 @@ fn shutdown_stops_all_attempts_and_starts_none() {
     assert!(harness.supervisor().is_idle() && harness.supervisor().all_reported());
     assert_eq!(harness.results(), [(1, EndReason::Preempted)]);
 
-    let is_closed = |message: &FromAgent| matches!(message, FromAgent::FactsChanged(facts) if facts.unhealthy.is_some());
+    let is_closed =
+        |message: &FromAgent| matches!(message, FromAgent::FactsChanged(facts) if facts.unhealthy.is_some());
     assert!(harness.sent.iter().any(is_closed));
     assert!(!harness.supervisor().has_shut_down(), "an assignment may be on its way");
 

@@ -26,7 +26,9 @@ use crate::id::{
 };
 use crate::job_spec::{JobSpec, Values};
 use crate::kv::KvWrite;
-use crate::model::{Drain, AuditEvent, JobSource, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope, UserIds};
+use crate::model::{
+    AuditEvent, Drain, JobSource, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope, UserIds,
+};
 use crate::time::business::BusinessCalendar;
 use crate::time::{Millis, Timestamp};
 

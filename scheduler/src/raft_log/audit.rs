@@ -265,7 +265,9 @@ fn identity_event(state: &State, node: &str, change: &IdentityChange) -> Option<
         IdentityChange::Bind { binding: None } => audit_event("", "unbind node", node, []),
         IdentityChange::Revoke => audit_event("", "revoke node", node, []),
         // A node can repeat this, which must not evict that record either.
-        IdentityChange::BeginLeave(_) => AuditEvent { kind: AuditEventKind::Run, ..audit_event("", "drain node", node, []) },
+        IdentityChange::BeginLeave(_) => {
+            AuditEvent { kind: AuditEventKind::Run, ..audit_event("", "drain node", node, []) }
+        }
         IdentityChange::Leave => audit_event("", "remove node", node, []),
     })
 }

@@ -75,7 +75,13 @@ async fn node_certificate_gives_no_access_to_the_methods_of_users() {
     let cluster = SecureCluster::one_server().await;
     let keys = cluster.join(&cluster.join_token().await, "n1").await.unwrap();
     let caller = cluster.caller(None, Some(&keys));
-    let for_nodes = ["berth.agent.v1.", "berth.v1.Join/JoinNode", "berth.v1.Join/RenewNode", "berth.v1.Join/BeginLeave", "berth.v1.Join/Leave"];
+    let for_nodes = [
+        "berth.agent.v1.",
+        "berth.v1.Join/JoinNode",
+        "berth.v1.Join/RenewNode",
+        "berth.v1.Join/BeginLeave",
+        "berth.v1.Join/Leave",
+    ];
     for (method, _) in METHODS {
         if !for_nodes.iter().any(|&prefix| method.starts_with(prefix)) {
             assert_eq!(error_code(call(caller.clone(), method).await), ErrorCode::Denied, "{method}");

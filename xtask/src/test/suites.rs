@@ -332,6 +332,11 @@ pub(super) const SUITES: &[Suite] = &[
         steps: &[custom("cgroup-v2", 5, &[Qemu], guest::run_tests).exclusive()],
     },
     Suite {
+        name: "systemd",
+        about: "a reboot of a QEMU guest that runs tasks under the packaged systemd units",
+        steps: &[custom("systemd", 10, &[PackagingTools], guest::test_shutdown).exclusive()],
+    },
+    Suite {
         name: "web",
         about: "the web UI in Chromium, the REST API, and single sign-on",
         steps: &[

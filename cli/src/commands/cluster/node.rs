@@ -247,7 +247,8 @@ fn print_status(session: &Session, node: &NodeView) -> Result<Exit, Failure> {
 /// Formats a one-line node status, such as `n1: ready, draining, 3 tasks`.
 fn status_line(node: &NodeView) -> String {
     let tasks = if node.attempts == 0 { "no tasks".to_owned() } else { pluralize(node.attempts, "task") };
-    let runs = if node.runs == 0 { String::new() } else { format!(", files of {}", pluralize(node.runs, "run")) };
+    let runs =
+        if node.runs == 0 { String::new() } else { format!(", files of {}", pluralize(node.runs, "run")) };
     let deadline = match node.drain.as_ref().and_then(|drain| drain.deadline_ms) {
         Some(at) if view::has_work(node) => format!(", deadline {}", units::relative(units::now_ms(), at)),
         Some(_) | None => String::new(),
@@ -292,7 +293,9 @@ async fn wait_until_drained(
             }
             Ok(node) if !view::has_work(&node) => {
                 if node.runs > 0 {
-                    session.output.warn("the runs with files on this node have not finished, and wait until it is undrained");
+                    session.output.warn(
+                        "the runs with files on this node have not finished, and wait until it is undrained",
+                    );
                 }
                 return print_status(session, &node);
             }

@@ -46,7 +46,10 @@ impl Leave {
         client.leave().await?;
 
         if unfinished_runs > 0 {
-            session.output.warn(&format!("the files of {} are lost with the node", pluralize(unfinished_runs, "unfinished run")));
+            session.output.warn(&format!(
+                "the files of {} are lost with the node",
+                pluralize(unfinished_runs, "unfinished run")
+            ));
         }
         let text = format!("{}: removed\n", berth_spec::escape(&name));
         session.output.data(|| text, || json!({ "name": name, "removed": true }))
@@ -64,7 +67,9 @@ impl Leave {
             Failure::usage(format!("cannot leave: {} has no node certificate", agent.data_dir.display()))
                 .help("pass the agent's --data-dir; if it never joined with a token, use `berth node drain` and `berth node remove`")
         };
-        let keys = Credentials::open(&agent.data_dir.join(KEYS)).map_err(credentials_error)?.ok_or_else(no_certificate)?;
+        let keys = Credentials::open(&agent.data_dir.join(KEYS))
+            .map_err(credentials_error)?
+            .ok_or_else(no_certificate)?;
         let Identity::Node(name) = keys.certificate().identity else { return Err(no_certificate()) };
 
         // A Unix socket carries no certificate.
@@ -89,7 +94,9 @@ impl Leave {
                 Ok(progress) if last_reported == Some(progress) => {}
                 Ok(progress) => {
                     let tasks = pluralize(progress.attempts, "task");
-                    session.output.info(&format!("draining: {tasks}, files of {}", pluralize(progress.runs, "run")));
+                    session
+                        .output
+                        .info(&format!("draining: {tasks}, files of {}", pluralize(progress.runs, "run")));
                     last_reported = Some(progress);
                 }
                 Err(error) if error.is_retryable() => session.output.warn(&Failure::from(error).summary()),

@@ -66,13 +66,8 @@ fn run_attempts(dir: &Path, channel: Option<BorrowedFd<'_>>) -> io::Result<()> {
     SigSet::all().thread_block()?;
     sys::reset_signal_handlers();
     leave_agent_cgroups(&spec);
-    let mut shim = Shim {
-        process: Process::current()?,
-        signals: Signals::open()?,
-        channel,
-        idle: None,
-        spare: None,
-    };
+    let mut shim =
+        Shim { process: Process::current()?, signals: Signals::open()?, channel, idle: None, spare: None };
     loop {
         shim.serve(spec)?;
         if shim.idle.is_none() {

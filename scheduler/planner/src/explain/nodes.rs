@@ -294,7 +294,10 @@ fn blocker(
     if node.state != NodeState::Ready {
         return Some((Blocker::Lost, 0));
     }
-    if let Some(drain) = &node.drain && !state.may_restart_on(step, handle) && !state.may_finish_on(step, handle) {
+    if let Some(drain) = &node.drain
+        && !state.may_restart_on(step, handle)
+        && !state.may_finish_on(step, handle)
+    {
         return Some((if drain.cordon { Blocker::Cordoned } else { Blocker::Draining }, 0));
     }
     if node.unhealthy.is_some() || !node.accepts_assignments() {

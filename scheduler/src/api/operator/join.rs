@@ -96,7 +96,10 @@ impl Join for Api {
         Ok(Response::new(v1::RenewNodeReply { issued }))
     }
 
-    async fn begin_leave(&self, request: Request<v1::BeginLeaveRequest>) -> Result<Response<v1::BeginLeaveReply>, Status> {
+    async fn begin_leave(
+        &self,
+        request: Request<v1::BeginLeaveRequest>,
+    ) -> Result<Response<v1::BeginLeaveReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let name = calling_node(&admitted)?;
         let stop_after = request.stop_after_ms.or(request.force.then_some(0)).map(Millis);
@@ -250,7 +253,8 @@ impl<'a> Issuer<'a> {
 /// Returns the name of the node whose certificate has authenticated a request.
 fn calling_node<'a>(admitted: &'a Authorized<'_>) -> Result<&'a str, Status> {
     let Some(Identity::Node(name)) = admitted.certificate() else {
-        let message = "only a node with a certificate can leave; use `berth node drain` and `berth node remove`";
+        let message =
+            "only a node with a certificate can leave; use `berth node drain` and `berth node remove`";
         return Err(error_status(ErrorCode::Denied, message));
     };
     Ok(name)

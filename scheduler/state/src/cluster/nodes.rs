@@ -250,8 +250,11 @@ pub(crate) fn declare_dead(cx: &mut Change<'_>, name: &str) -> Result<Reply, Rej
 
 /// Allows agents of removed nodes with this name to register again, and reinstates the name's certificate.
 pub(crate) fn admit_node(cx: &mut Change<'_>, name: &str) -> Result<Reply, Rejection> {
-    let has_identity =
-        tables::identities::update(cx.state, &name.to_owned(), |identity| { identity.revoked = false; identity.has_left = false; }).is_some();
+    let has_identity = tables::identities::update(cx.state, &name.to_owned(), |identity| {
+        identity.revoked = false;
+        identity.has_left = false;
+    })
+    .is_some();
     // Succeed if the node was already admitted, so that the request is idempotent.
     if allow_journals(cx, name) || has_identity || cx.state.node_named(name).is_some() {
         Ok(Reply::Done)

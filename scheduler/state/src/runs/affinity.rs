@@ -85,7 +85,9 @@ impl State {
 
     /// Returns true if nothing remains for a node's drain to wait for.
     pub fn is_drained(&self, node: NodeHandle) -> bool {
-        self.node(node).is_draining() && self.index.attempts_on(node).next().is_none() && !self.drain_awaits_runs(node)
+        self.node(node).is_draining()
+            && self.index.attempts_on(node).next().is_none()
+            && !self.drain_awaits_runs(node)
     }
 
     /// Returns the node that holds a run, if that node is draining.
@@ -97,7 +99,9 @@ impl State {
 
     /// Returns true if a draining node still accepts a step's tasks, because their run cannot move.
     pub fn may_finish_on(&self, step: &Step, node: NodeHandle) -> bool {
-        self.draining_home(step.run) == Some(node) && self.node(node).can_start_tasks() && lets_runs_finish(self, self.node(node))
+        self.draining_home(step.run) == Some(node)
+            && self.node(node).can_start_tasks()
+            && lets_runs_finish(self, self.node(node))
     }
 
     /// Returns the locations that a step's tasks can write to.

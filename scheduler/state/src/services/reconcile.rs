@@ -66,7 +66,9 @@ pub(crate) fn wake_services(cx: &mut Change<'_>, event: StateEvent) {
             wake_node_dependent_services_later(cx);
         }
         // A drain may have been waiting for nothing but this run.
-        StateEvent::RunEnded { run, .. } if cx.state.draining_home(run).is_some() => wake_node_dependent_services_later(cx),
+        StateEvent::RunEnded { run, .. } if cx.state.draining_home(run).is_some() => {
+            wake_node_dependent_services_later(cx)
+        }
         StateEvent::NodeRemoved(_) | StateEvent::TenantApplied(_) => wake_node_dependent_services_later(cx),
         // Whatever else happens to an instance either accompanies one of these events or ends its run.
         _ => {}

@@ -222,7 +222,9 @@ impl Surveyor<'_> {
         let mut attempts = state.index.attempts_on(handle).inspect(|_| self.charge(READS_PER_NODE));
         has_instance
             && node.owns_name()
-            && (!node.is_draining() || state.drain_awaits_runs(handle) || attempts.any(|attempt| !state.is_per_node(attempt)))
+            && (!node.is_draining()
+                || state.drain_awaits_runs(handle)
+                || attempts.any(|attempt| !state.is_per_node(attempt)))
     }
 
     /// Returns true if nothing can start on a node, not even in place of an instance that runs there.

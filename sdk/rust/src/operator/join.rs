@@ -4,7 +4,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use berth_proto::v1::join_client::JoinClient;
-use berth_proto::v1::{BeginLeaveReply, BeginLeaveRequest, LeaveRequest, IssuedCertificate, JoinNodeRequest, JoinServerRequest, ServerKeysRequest};
+use berth_proto::v1::{
+    BeginLeaveReply, BeginLeaveRequest, IssuedCertificate, JoinNodeRequest, JoinServerRequest, LeaveRequest,
+    ServerKeysRequest,
+};
 use berth_tls::{CredentialBundle, HostKey, Keyring, SignedEpoch};
 
 use crate::client::idempotency_key::IdempotencyKey;
@@ -47,7 +50,11 @@ impl Client {
     ///
     /// # Errors
     /// Returns [`Error::Token`] if the certificate is not valid.
-    pub async fn begin_leave(&self, deadline: Option<Duration>, force: bool) -> Result<BeginLeaveReply, Error> {
+    pub async fn begin_leave(
+        &self,
+        deadline: Option<Duration>,
+        force: bool,
+    ) -> Result<BeginLeaveReply, Error> {
         let stop_after_ms = deadline.map(|deadline| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
         let request = BeginLeaveRequest { stop_after_ms, force };
         self.read(call!(JoinClient::begin_leave, request)).await

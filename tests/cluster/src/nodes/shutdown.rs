@@ -31,7 +31,8 @@ tasks:
 async fn start_pipeline(server: &SecureServer) -> Result<()> {
     fs::write(server.dir.join("pipeline.yaml"), PIPELINE)?;
     check_output(&server.local(&["job", "run", "pipeline.yaml"])?, 0, &[])?;
-    eventually("the first attempt", || Ok(server.local(&["logs", "pipeline"])?.stdout.ends_with(b"up\n"))).await
+    eventually("the first attempt", || Ok(server.local(&["logs", "pipeline"])?.stdout.ends_with(b"up\n")))
+        .await
 }
 
 #[test]
@@ -43,7 +44,11 @@ fn shutdown_hands_tasks_back_and_rebooted_node_finishes_their_run() {
 
         signal(node.daemon.pid(), Signal::SIGUSR1)?;
         ensure!(node.daemon.wait_for_exit(TIMEOUT).await?.success());
-        check_output(&server.local(&["node", "show", "n1", "-o", "json"])?, 0, &["shutting down", "\"attempts\": 0"])?;
+        check_output(
+            &server.local(&["node", "show", "n1", "-o", "json"])?,
+            0,
+            &["shutting down", "\"attempts\": 0"],
+        )?;
 
         drop(node);
         let _node = server.node("n1").await?;
@@ -76,7 +81,10 @@ fn node_leaves_with_its_certificate_and_reimaged_host_takes_its_name() {
         start_pipeline(&server).await?;
 
         let mut leave = server.command(&server.port);
-        leave.env_remove("BERTH_SERVER").args(["node", "leave", "--deadline", "0s", "--data-dir"]).arg(&data_dir);
+        leave
+            .env_remove("BERTH_SERVER")
+            .args(["node", "leave", "--deadline", "0s", "--data-dir"])
+            .arg(&data_dir);
         check_output(&leave.output()?, 0, &["vm: removed", "1 unfinished run"])?;
         check_output(&server.local(&["node", "show", "vm"])?, 4, &[])?;
         check_output(&server.local(&["run", "wait", "pipeline"])?, 20, &[])?;

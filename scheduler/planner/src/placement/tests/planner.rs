@@ -321,7 +321,8 @@ fn draining_node_finishes_its_runs_and_takes_no_others() {
     for (has_other_node, unpinned_on) in [(false, "n1"), (true, "n2")] {
         let mut leader = TestLeader::new();
         leader.node(test_node("n1"));
-        let tasks = vec![with_files(test_task("a", &[])), test_task("b", &[0]), with_files(test_task("c", &[1]))];
+        let tasks =
+            vec![with_files(test_task("a", &[])), test_task("b", &[0]), with_files(test_task("c", &[1]))];
         leader.run(test_job("j", tasks));
         assert_eq!(leader.pass(100), ["n1"]);
         leader.end_all();

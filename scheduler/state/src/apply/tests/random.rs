@@ -5,8 +5,9 @@ mod control;
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{
-    AttemptReport, AttemptUpdate, Command, Delivery, DeliveryResult, DrainRequest, Fire, FireDecision, IdentityChange,
-    MarkTask, NodeReport, PauseRequest, Placement, Registration, RetentionUpdate, RetryRun, TenantSpec,
+    AttemptReport, AttemptUpdate, Command, Delivery, DeliveryResult, DrainRequest, Fire, FireDecision,
+    IdentityChange, MarkTask, NodeReport, PauseRequest, Placement, Registration, RetentionUpdate, RetryRun,
+    TenantSpec,
 };
 use berth_types::fixtures::{image_report, test_job, test_node, test_task};
 use berth_types::id::{
@@ -258,7 +259,8 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         },
         Step::Remove { node, dead } => Command::RemoveNode { node: node_name(node), dead: *dead },
         Step::Leave { node, begin } => {
-            let drain = begin.map(|seconds| DrainRequest { stop_after: Some(Millis::from_secs(seconds)), force: false });
+            let drain = begin
+                .map(|seconds| DrainRequest { stop_after: Some(Millis::from_secs(seconds)), force: false });
             let change = drain.map_or(IdentityChange::Leave, IdentityChange::BeginLeave);
             Command::ChangeIdentity { node: node_name(node), change }
         }

@@ -238,7 +238,8 @@ fn node_with_a_volume_cannot_leave() {
     let mut cluster = Cluster::new();
     let serial = cluster.join("n1", None);
     let node = cluster.node("n1");
-    let volumes = vec![VolumeMount { name: "data".into(), path: "/data".into(), read_only: false, shared: false }];
+    let volumes =
+        vec![VolumeMount { name: "data".into(), path: "/data".into(), read_only: false, shared: false }];
     let run = cluster.run(test_job("j", vec![TaskSpec { volumes, ..test_task("a", &[]) }]));
     let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
     cluster.end(attempt, EndReason::Succeeded);
