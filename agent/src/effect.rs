@@ -38,6 +38,8 @@ pub enum Effect {
     RecordAck(u64),
     /// Persists the assignments as one batch, then starts their attempts.
     Start(Vec<Assignment>),
+    /// Records the state of a service's attempt whose process has exited, then starts its next one.
+    Restart { assignment: Assignment, state: State },
     /// Records an attempt's start time and stop cause.
     RecordState { name: String, state: State },
     /// Asks the attempt's executor to stop it.
@@ -65,7 +67,8 @@ impl Effect {
     pub(crate) fn is_deferrable(&self) -> bool {
         matches!(
             self,
-            Effect::RecordState { state: State { stop: None, .. }, .. } | Effect::RecordResult { .. }
+            Effect::RecordState { state: State { stop: None, restart: None, .. }, .. }
+                | Effect::RecordResult { .. }
         )
     }
 }
@@ -73,7 +76,7 @@ impl Effect {
 /// The result of an effect. Only some effects report one to the supervisor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EffectResult {
-    /// The node could not accept the attempt. Nothing was written to disk and nothing is running.
+    /// The node could not accept or restart the attempt. Nothing is running, and only a restarted one has files.
     StartFailed { attempt: AttemptHandle, cause: String },
     /// The directory of a forgotten attempt could not be moved to the trash.
     RemoveFailed { attempt: AttemptHandle, forgotten: Forgotten },

@@ -21,13 +21,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use berth_proto::agent as wire;
 use berth_proto::convert::{assignment, report};
+use berth_shim::log::LOG_DIR;
 use berth_shim::record::{self, Record};
 use berth_types::command::AttemptUpdate;
 use berth_types::id::{AttemptHandle, JournalId};
 use berth_types::time::Timestamp;
 use prost::Message;
 
-pub use records::{State, StopCause};
+pub use records::{RestartState, State, StopCause};
 
 use crate::disk::{Disk, Durability, NewDir};
 use crate::protocol::{Assignment, HighestFence};
@@ -50,6 +51,8 @@ pub const VENVS: &str = "venvs";
 pub const LAYERS: &str = "layers";
 /// Parent of the directories that users uploaded along with their job specs.
 pub const UPLOADS: &str = "uploads";
+/// The file in the directory of a service's attempt that holds the digest of its image.
+pub(crate) const IMAGE_DIGEST: &str = "image-digest";
 /// Per-process limit on open files reached.
 const EMFILE: i32 = 24;
 /// System-wide limit on open files reached.
@@ -272,6 +275,23 @@ impl<D: Disk> Journal<D> {
     /// Returns an error if the journal cannot be written.
     pub fn record_state(&mut self, name: &str, state: &State) -> Result<(), Error> {
         self.record(&Change::Progressed { name: name.to_owned(), state: *state })
+    }
+
+    /// Discards the files of an attempt's last process, except for its log, and records that the next one starts. That needs
+    /// no fsync, because nothing is restarted after a reboot.
+    ///
+    /// # Errors
+    /// Returns an error if either fails. The process must then not be started.
+    pub fn prepare_restart(&mut self, name: &str, state: &State) -> io::Result<()> {
+        for file in self.disk.list(&attempt_dir(name))? {
+            if ![ASSIGNMENT, IMAGE_DIGEST, LOG_DIR].contains(&file.as_str()) {
+                self.disk.remove(&path(name, &file))?;
+            }
+        }
+
+        let mut line = Vec::new();
+        Change::Progressed { name: name.to_owned(), state: *state }.encode_into(&mut line);
+        self.append(&line, Durability::Buffered)
     }
 
     /// Records an attempt's result.

@@ -26,7 +26,7 @@ use berth_executors::discovery::{Endpoint, Registry, TaskNetwork};
 use berth_executors::executor::Launch;
 use berth_executors::networks::Firewall;
 use berth_executors::networks::services::{link_container, unlink_containers};
-use berth_proxy::{AttemptId, Client, Counters, PortGrant};
+use berth_proxy::{AttemptId, Client, Counters, PortGrant, TaskHealth};
 use berth_shim::process::Process;
 use berth_types::assignment::{Discovery, VirtualIp};
 use berth_types::id::AttemptHandle;
@@ -120,6 +120,8 @@ struct State {
 #[derive(Debug, Clone)]
 struct Task {
     attempt: AttemptHandle,
+    restarts: u32,
+    health: TaskHealth,
     scope: Scope,
     /// The attempt's directory, if it is an instance of a service.
     instance_dir: Option<PathBuf>,
@@ -162,13 +164,14 @@ impl ServiceNetwork {
     pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
         let saved = self.client.table().unwrap_or_default();
         let services = saved.services.into_iter().map(|service| service.tenant);
-        let tenants = services.chain(saved.instances.into_iter().map(|instance| instance.tenant)).collect();
+        let tenants: BTreeSet<String> =
+            services.chain(saved.instances.into_iter().map(|instance| instance.tenant)).collect();
         let recovered: BTreeSet<AttemptHandle> =
             lock(&self.state).tasks.values().map(|task| task.attempt).collect();
-        lock(&self.state).tenants = tenants;
+        lock(&self.state).tenants.clone_from(&tenants);
         let mut last_error = self.sync(None);
         unlink_containers(&self.config.cgroup_root, |attempt| !recovered.contains(&attempt));
-        lock(&self.hosts).remove_leftovers();
+        lock(&self.hosts).remove_leftovers(&tenants);
         let network = Arc::clone(self);
         let mut received = self.received.subscribe();
         tasks.spawn_until_stop("agent.network", OnFailure::StopProcess, async move {
@@ -184,6 +187,17 @@ impl ServiceNetwork {
 
     pub(crate) fn set_routes(&self, routes: Routes) {
         self.received.send_replace(Some(Arc::new(routes)));
+    }
+
+    /// Passes the verdict on a process of the attempt `name` to the proxy.
+    pub(crate) fn set_ready(&self, name: &str, restarts: u32, is_ready: bool) {
+        if let Some(task) = lock(&self.state).tasks.get_mut(name).filter(|task| task.restarts == restarts) {
+            task.health =
+                TaskHealth { is_ready: Some(is_ready), was_ready: task.health.was_ready || is_ready };
+        }
+
+        // This starts the next sync.
+        self.received.send_modify(|_| ());
     }
 
     pub(crate) fn set_servers(&self, servers: Vec<String>) {
@@ -272,6 +286,11 @@ impl ServiceNetwork {
 
     /// Returns true if the routes are recent enough to contain the names that an attempt expects.
     pub(crate) fn has_names_for(&self, launch: &Launch) -> bool {
+        // The first process has waited for them, and the servers may be down by now.
+        if launch.restarts > 0 {
+            return true;
+        }
+
         let Some(discovery) = &launch.params.discovery else { return true };
         let scope = Scope::of(launch);
         let own = discovery.name.as_ref().map(|_| launch.attempt);
@@ -375,6 +394,8 @@ impl Registry for ServiceNetwork {
         let instance_dir = (virtual_ip.is_some() && scope.run.is_none()).then(|| launch.dir.clone());
         let task = Task {
             attempt: launch.attempt,
+            restarts: launch.restarts,
+            health: TaskHealth::default(),
             scope,
             instance_dir,
             virtual_ip,
@@ -430,6 +451,8 @@ impl Task {
         let with_header = declared.filter(|port| port.proxy_protocol);
         (self.is_announced && is_reachable).then(|| berth_proxy::Task {
             attempt: AttemptId(self.attempt.0),
+            restarts: self.restarts,
+            health: self.health,
             tenant: self.scope.tenant.clone(),
             run: self.scope.run.unwrap_or_default(),
             address: self.address,

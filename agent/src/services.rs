@@ -1,7 +1,7 @@
 //! Observes the running attempts of services: their health, memory, load and metrics (`docs/adr/0122`).
 //!
 //! ```text
-//! checks ──> verdict ──┬──> Input::Health ──> supervisor
+//! checks ──> verdict ──┬──> Input::Health ──> supervisor, and the node's proxy
 //! usage samples ───────┴──> load reports ───> leader
 //! ```
 //! Each attempt has its own task, with at most one check in progress, so a slow attempt delays nothing else.
@@ -78,6 +78,7 @@ impl Monitors {
     }
 
     pub(crate) fn start(&self, attempt: AttemptHandle, supervisor: &Supervisor) {
+        self.stop(attempt);
         let Some(instance) = self.describe(attempt, supervisor) else { return };
         let monitor =
             Arc::new(Monitor { instance, sample: watch::Sender::default(), stop: self.tasks.child_token() });
@@ -119,6 +120,7 @@ impl Monitors {
         let location = supervisor.locate(handle)?;
         Some(Instance {
             attempt: handle,
+            restarts: attempt.state.restarts(),
             service: attempt.service()?.clone(),
             started: attempt.state.started?.1,
             inspector: Arc::clone(self.inspectors.get(&location.kind)?),
@@ -140,6 +142,9 @@ impl Monitor {
             let outcome = checks::run(instance, since).await;
             let now = Now::read().boot;
             if let Some(changed) = outcome.and_then(|outcome| verdict.record(outcome, now)) {
+                if let Some(network) = &instance.network {
+                    network.set_ready(&instance.location.name, instance.restarts, changed.is_ok());
+                }
                 verdicts.send_replace(Some(changed));
             }
             sleep(verdict.pause(now).into()).await;
@@ -183,6 +188,8 @@ impl Monitor {
                 ready: verdict.is_ok(),
                 over_memory,
                 message: verdict.err().unwrap_or_default(),
+                // The supervisor adds these.
+                crashes: None,
             });
             if let Some(status) = status.filter(|status| reported.as_ref() != Some(status)) {
                 tracing::debug!(attempt = self.instance.location.name, ?status, "health changed");

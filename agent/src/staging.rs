@@ -102,6 +102,7 @@ struct Attempt {
     dir: PathBuf,
     tenant: String,
     is_current_boot: bool,
+    is_service: bool,
     stop: CancellationToken,
 }
 
@@ -130,7 +131,7 @@ impl Stager {
     /// Returns the event, unless it is a result with outputs to store. The supervisor then receives it later.
     pub(crate) fn filter(self: &Arc<Self>, event: Event) -> Option<Event> {
         match event {
-            Event::Ended { attempt, end } if outputs::need_storing(&end) => {
+            Event::Ended { attempt, end } if self.has_outputs(attempt, &end) => {
                 self.finish(attempt, end);
                 None
             }
@@ -138,11 +139,18 @@ impl Stager {
         }
     }
 
+    /// Nothing reads the outputs of a service, and storing them would make its restart wait for the servers.
+    fn has_outputs(&self, attempt: AttemptHandle, end: &AttemptResult) -> bool {
+        outputs::need_storing(end)
+            && !lock(&self.attempts).get(&attempt).is_some_and(|attempt| attempt.is_service)
+    }
+
     fn track(&self, launch: &Launch) -> CancellationToken {
         let attempt = Attempt {
             dir: launch.dir.clone(),
             tenant: launch.params.labels.tenant.clone(),
             is_current_boot: launch.boot_id == self.boot_id,
+            is_service: launch.params.service.is_some(),
             stop: CancellationToken::new(),
         };
         lock(&self.attempts).entry(launch.attempt).or_insert(attempt).stop.clone()
@@ -196,7 +204,7 @@ impl Stager {
         }
 
         if let Some(resolver) = resolver {
-            let digest = images::pin(&self.blobs, resolver, launch).await?;
+            let digest = Box::pin(images::pin(&self.blobs, resolver, launch)).await?;
             launch.params.image_digest = Some(digest.to_string());
             resolver.pull(launch.clone()).await.map_err(StartError::Image)?;
         }
@@ -306,7 +314,7 @@ impl Executor for StagedExecutor {
             self.stager.track(launch);
         }
         let resume = |found| match found {
-            Recovered::Ended { attempt, end } if outputs::need_storing(&end) => {
+            Recovered::Ended { attempt, end } if self.stager.has_outputs(attempt, &end) => {
                 let started = end.started.unwrap_or(end.finished);
                 self.stager.finish(attempt, end);
                 Recovered::Running { attempt, started, ports: Vec::new() }

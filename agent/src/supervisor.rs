@@ -45,6 +45,7 @@ pub mod orphans;
 mod readiness;
 pub mod reconcile;
 pub mod reports;
+mod restarts;
 pub mod retention;
 pub mod session;
 mod startup;
@@ -133,7 +134,7 @@ impl Supervisor {
                 let at = now.wall + REMOVE_RETRY_DELAY;
                 self.attempts.insert_forgotten(attempt, Forgotten { at, failed: false, ..forgotten });
             }
-            Input::Health(attempt, status) => self.on_health(attempt, status),
+            Input::Health(attempt, status) => self.on_health(attempt, status, now.boot, &mut out),
             Input::Facts(facts) => {
                 self.host_problem = facts.unhealthy.clone();
                 let unhealthy = self.config.facts.unhealthy.take();
@@ -167,12 +168,13 @@ impl Supervisor {
         let deadline = self.attempts.deadlines().next().map(|(deadline, _)| deadline);
         let disconnect_timeout =
             self.attempts.disconnect_timeouts().next().map(|(timeout, _)| contact + timeout);
+        let restart = self.attempts.backoffs().next().map(|(end, _)| end);
         let self_test = self.health.next_wakeup();
         let in_flight = self.reports.in_flight().filter(|_| self.session.open_id().is_some());
         let resend = in_flight.map(|sent| sent + self.session.lease());
         let held = self.reports_delayed_until();
         let readiness = self.session.open_id().and(self.readiness.next_wakeup());
-        [deadline, disconnect_timeout, resend, held, self_test, readiness]
+        [deadline, disconnect_timeout, restart, resend, held, self_test, readiness]
             .into_iter()
             .flatten()
             .fold(self.session.next_wakeup(), BootTime::min)
@@ -228,6 +230,7 @@ impl Supervisor {
             dir: self.dir(name),
             kind,
             finished,
+            may_restart: self.attempts.get(attempt).is_some_and(|known| known.service().is_some()),
         })
     }
 
@@ -281,6 +284,7 @@ impl Supervisor {
         self.confirm_attempts(now.boot, out);
         let due = reconcile::overdue(&self.attempts, now.boot);
         self.apply(due, now, out);
+        self.end_backoffs(now, out);
         while let Some(step) = self.session.poll(now.boot) {
             out.push(match step {
                 Step::Dial { session, address } => Output::Dial { session, address },

@@ -218,7 +218,8 @@ mod tests {
             let mut params = test_launch(Program::Container { image: "a".to_owned(), command: Vec::new() });
             change(&mut params);
             let (name, boot_id, dir, contact) = Default::default();
-            validate(&Launch { attempt: AttemptHandle(1), name, boot_id, dir, contact, params }).is_ok()
+            validate(&Launch { attempt: AttemptHandle(1), name, boot_id, dir, contact, restarts: 0, params })
+                .is_ok()
         };
         assert!(is_valid(|params| params.container.tmpfs.push("/run".to_owned())));
         assert!(!is_valid(|params| params.container.tmpfs.push("/a/../proc".to_owned())));

@@ -127,6 +127,7 @@ impl<'h> Fixture<'h> {
             dir,
             boot_id: berth_shim::process::boot_id().expect("/proc is mounted"),
             contact: PathBuf::new(),
+            restarts: 0,
             params: self.harness.params(program),
         })
     }

@@ -46,6 +46,9 @@ pub struct Launch {
     /// The file that records the last contact with the servers. Executors enforce the disconnect
     /// timeout by it from a separate process, because the agent may be down.
     pub contact: PathBuf,
+    /// How many processes of this attempt have exited before. Only services are restarted (`docs/adr/0177`). The
+    /// directory then has the log of the earlier processes, but none of their records.
+    pub restarts: u32,
     /// The launch parameters sent by the servers.
     pub params: berth_types::assignment::Launch,
 }
@@ -224,7 +227,7 @@ pub trait ImageResolver: Debug + Send + Sync {
 /// [`Event`] on the channel passed to the executor's constructor.
 ///
 /// The caller starts each attempt at most once. `start` fails with [`EndReason::StartFailed`] if it finds
-/// evidence of an earlier start.
+/// evidence of an earlier start. The exception is an attempt that has ended and gets a higher [`Launch::restarts`].
 pub trait Executor: Send {
     /// Returns the kinds of programs that this executor can run and recover; at least one.
     fn kinds(&self) -> &'static [Kind];

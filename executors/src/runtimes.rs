@@ -44,6 +44,8 @@ pub struct Runtimes {
     resolver: Option<Resolver>,
     /// The attempts that were passed to `engine`, until they are removed.
     on_engine: HashSet<AttemptHandle>,
+    /// The attempts of services, whose secrets are saved until they are removed.
+    services: HashSet<AttemptHandle>,
 }
 
 impl Runtimes {
@@ -55,7 +57,15 @@ impl Runtimes {
             .contains(&Kind::Container)
             .then(|| DockerExecutor::new(config.engine.clone(), sink.clone()));
         let resolver = engine.as_ref().map(|engine| Resolver::new(&config, &sandbox, engine.handle()));
-        Runtimes { config, sink, sandbox, engine, resolver, on_engine: HashSet::new() }
+        Runtimes {
+            config,
+            sink,
+            sandbox,
+            engine,
+            resolver,
+            on_engine: HashSet::new(),
+            services: HashSet::new(),
+        }
     }
 
     fn engine(&mut self) -> &mut DockerExecutor {
@@ -64,6 +74,12 @@ impl Runtimes {
 
     fn runtime_of(&mut self, attempt: AttemptHandle) -> &mut dyn Executor {
         if self.on_engine.contains(&attempt) { self.engine() } else { &mut self.sandbox }
+    }
+
+    /// Releases what the last process of an attempt has left in its runtime.
+    fn remove_process(&mut self, attempt: AttemptHandle) {
+        self.runtime_of(attempt).remove(attempt);
+        self.on_engine.remove(&attempt);
     }
 
     fn take_prepared(&self, attempt: AttemptHandle) -> Option<Prepared> {
@@ -114,6 +130,10 @@ impl Executor for Runtimes {
     }
 
     fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
+        let services = known.iter().filter(|launch| launch.params.service.is_some());
+        self.services.extend(services.map(|launch| launch.attempt));
+        self.config.sandbox.secrets.retain_saved(&self.services);
+
         let (on_engine, others): (Vec<_>, Vec<_>) =
             known.into_iter().partition(|launch| docker::has_attempt(&launch.dir));
         self.on_engine.extend(on_engine.iter().map(|launch| launch.attempt));
@@ -126,6 +146,13 @@ impl Executor for Runtimes {
     }
 
     fn start(&mut self, launch: Launch) {
+        if launch.params.service.is_some() {
+            self.services.insert(launch.attempt);
+        }
+        if launch.restarts > 0 {
+            self.remove_process(launch.attempt);
+        }
+
         match self.take_prepared(launch.attempt) {
             Some(Prepared::Sandbox(Some(image))) => self.sandbox.start_container(launch, *image),
             Some(Prepared::Engine) => {
@@ -142,8 +169,10 @@ impl Executor for Runtimes {
 
     fn remove(&mut self, attempt: AttemptHandle) {
         self.take_prepared(attempt);
-        self.runtime_of(attempt).remove(attempt);
-        self.on_engine.remove(&attempt);
+        self.remove_process(attempt);
+        if self.services.remove(&attempt) {
+            self.config.sandbox.secrets.remove_saved(attempt);
+        }
     }
 
     fn orphans(&mut self) -> Vec<String> {

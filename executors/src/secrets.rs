@@ -1,7 +1,7 @@
 //! Delivers secrets to attempts. The agent fetches the values from the servers when an attempt starts, and
-//! stores them in tmpfs until it finishes.
+//! stores them in tmpfs until it finishes. A service's values are also saved there, for restarts without the servers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fmt;
 use std::fs;
 use std::io;
@@ -21,6 +21,9 @@ use shares::{Charge, Shares, TMPFS_BYTES};
 
 mod shares;
 
+/// Starts the name of a directory with saved values. The handle of their attempt follows.
+const SAVED_PREFIX: &str = "saved.";
+
 /// Fetches an attempt's secrets from the servers. Calls may block.
 pub trait SecretSource: fmt::Debug + Send + Sync {
     /// Returns the attempt's secrets as `(name, value)` pairs.
@@ -28,6 +31,14 @@ pub trait SecretSource: fmt::Debug + Send + Sync {
     /// # Errors
     /// Returns an error if the servers rejected the request or are unreachable.
     fn fetch(&self, attempt: AttemptHandle) -> Result<Vec<(String, String)>, SecretError>;
+
+    /// Like [`SecretSource::fetch`], without retries.
+    ///
+    /// # Errors
+    /// Returns an error if the servers rejected the request or are unreachable.
+    fn fetch_once(&self, attempt: AttemptHandle) -> Result<Vec<(String, String)>, SecretError> {
+        self.fetch(attempt)
+    }
 }
 
 /// Failure to provide an attempt's secrets.
@@ -85,16 +96,24 @@ impl Secrets {
             return Ok(None);
         }
         let values = self.fetch(launch.attempt)?;
+
+        if launch.params.service.is_some() && self.saved(launch.attempt).as_ref() != Some(&values) {
+            self.remove_saved(launch.attempt);
+            self.store(&saved_name(launch.attempt), Charge::of_values(&launch.params, &values), &values)?;
+        }
+        self.store(&file_name(kind, &launch.name), Charge::of(&launch.params, &values), &values).map(Some)
+    }
+
+    fn store(&self, name: &str, charge: Charge, values: &SecretValues) -> Result<SecretDir, SecretError> {
         let no_memory = |error: io::Error| SecretError::NoMemory(error.to_string());
-        let charge = Charge::of(&launch.params, &values);
         let mut shares = self.0.shares();
         let tmpfs = self.0.ensure_dir().map_err(no_memory)?;
         let shares = shares.get_or_insert_with(|| Shares::load(&tmpfs));
         shares.check(&charge)?;
-        let dir = SecretDir(tmpfs.join(file_name(kind, &launch.name)));
-        dir.create(&values).and_then(|()| charge.save(&dir)).map_err(no_memory)?;
+        let dir = SecretDir(tmpfs.join(name));
+        dir.create(values).and_then(|()| charge.save(&dir)).map_err(no_memory)?;
         shares.insert(&dir, charge);
-        Ok(Some(dir))
+        Ok(dir)
     }
 
     /// Fetches one of an attempt's secrets for the agent's own use, without storing it. May block while
@@ -108,7 +127,40 @@ impl Secrets {
     /// Fetches an attempt's secrets without storing them. May block while waiting for a server.
     pub(crate) fn fetch(&self, attempt: AttemptHandle) -> Result<SecretValues, SecretError> {
         let offline = || SecretError::Unreachable("this agent has no server to connect to".to_owned());
-        self.0.source.as_ref().ok_or_else(offline)?.fetch(attempt).map(SecretValues)
+        let source = self.0.source.as_ref().ok_or_else(offline)?;
+        let Some(saved) = self.saved(attempt) else {
+            return source.fetch(attempt).map(SecretValues);
+        };
+
+        match source.fetch_once(attempt) {
+            Err(SecretError::Unreachable(_)) => Ok(saved),
+            fetched => fetched.map(SecretValues),
+        }
+    }
+
+    fn saved(&self, attempt: AttemptHandle) -> Option<SecretValues> {
+        SecretDir(self.saved_dir(attempt)?).values().ok()
+    }
+
+    fn saved_dir(&self, attempt: AttemptHandle) -> Option<PathBuf> {
+        Some(self.0.existing_dir()?.join(saved_name(attempt)))
+    }
+
+    /// Deletes the values that were saved for the restarts of a service's attempt.
+    pub(crate) fn remove_saved(&self, attempt: AttemptHandle) {
+        if let Some(dir) = self.saved_dir(attempt) {
+            self.0.remove(&dir);
+        }
+    }
+
+    /// Deletes the saved values of all other attempts.
+    pub(crate) fn retain_saved(&self, attempts: &HashSet<AttemptHandle>) {
+        let kept: HashSet<PathBuf> = attempts.iter().filter_map(|attempt| self.saved_dir(*attempt)).collect();
+        for SecretDir(dir) in self.dirs_with_prefix(SAVED_PREFIX) {
+            if !kept.contains(&dir) {
+                self.0.remove(&dir);
+            }
+        }
     }
 
     /// Returns the secrets of a prepared attempt, which are empty if it uses none.
@@ -119,11 +171,14 @@ impl Secrets {
 
     /// Returns the directories of all attempts of this kind.
     pub(crate) fn dirs(&self, kind: Kind) -> Vec<SecretDir> {
+        self.dirs_with_prefix(&file_name(kind, ""))
+    }
+
+    fn dirs_with_prefix(&self, prefix: &str) -> Vec<SecretDir> {
         let entries = self.0.existing_dir().and_then(|dir| fs::read_dir(dir).ok());
-        let prefix = file_name(kind, "");
         let entries = entries.into_iter().flatten().flatten();
-        let of_kind = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
-        of_kind.map(|entry| SecretDir(entry.path())).collect()
+        let matching = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix));
+        matching.map(|entry| SecretDir(entry.path())).collect()
     }
 
     /// Deletes the secrets of a finished attempt.
@@ -219,6 +274,10 @@ impl Drop for Store {
 /// share the parent directory.
 fn file_name(kind: Kind, name: &str) -> String {
     format!("{}.{name}", kind.as_str())
+}
+
+fn saved_name(attempt: AttemptHandle) -> String {
+    format!("{SAVED_PREFIX}{}", attempt.0)
 }
 
 fn is_tmpfs(dir: &Path) -> bool {

@@ -127,6 +127,14 @@ impl Backend {
         }
     }
 
+    /// Returns `true` if the instance's own node says that it does not pass its health check.
+    pub(crate) fn is_unready(&self, proxy: &Proxy) -> bool {
+        match &self.location {
+            Location::Local => proxy.tasks.is_unready(self.target.attempt),
+            Location::Remote(link) => link.is_unready(self.target.attempt),
+        }
+    }
+
     /// Returns `true` if the instance's node no longer has it, or has been lost. The first call starts watching that node.
     pub(crate) fn is_gone(&self, proxy: &Arc<Proxy>) -> bool {
         match &self.location {
@@ -179,7 +187,7 @@ pub(crate) async fn acquire<T, F: Future<Output = Option<T>>>(
     while Instant::now() < deadline {
         let changed = caller.proxy.routes_changed.notified();
         let route = caller.route()?;
-        for backend in route.candidates() {
+        for backend in route.candidates(&caller.proxy) {
             if !backend.is_available(&caller.proxy) {
                 continue;
             }

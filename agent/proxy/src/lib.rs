@@ -36,4 +36,4 @@ pub use control::{Client, Counters, ServiceCounters, Status, TaskCounters};
 pub use peer::ReadSerial;
 pub use server::{Error, Server};
 pub use source::Addresses;
-pub use table::{AttemptId, Endpoint, Instance, Peer, Port, Protocol, Service, Table, Task};
+pub use table::{AttemptId, Endpoint, Instance, Peer, Port, Protocol, Service, Table, Task, TaskHealth};

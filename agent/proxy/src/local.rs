@@ -41,6 +41,8 @@ pub(crate) struct Target {
 pub(crate) struct Term {
     pub(crate) service: String,
     pub(crate) number: u64,
+    /// See [`crate::Service::leader_restarts`].
+    pub(crate) restarts: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -58,6 +60,8 @@ pub(crate) enum Refusal {
     Unknown,
     #[error("the task is draining")]
     Draining,
+    #[error("the task is not ready yet")]
+    Starting,
     #[error("the task is no longer the leader")]
     Deposed,
     #[error("the tenant has too many connections on the node")]
@@ -96,9 +100,20 @@ struct Admission {
 }
 
 impl LocalTasks {
-    pub(crate) fn add(&self, task: Task) {
-        let task = Arc::new(task);
+    pub(crate) fn add(&self, mut task: Task) {
         let mut index = self.write();
+        if let Some(old) =
+            index.by_attempt.get(&task.attempt).filter(|old| old.task.restarts == task.restarts)
+        {
+            // A restarted agent does not know the earlier verdicts.
+            task.health.is_ready = task.health.is_ready.or(old.task.health.is_ready);
+            task.health.was_ready |= old.task.health.was_ready;
+            if task.is_unready() != old.task.is_unready() {
+                self.request_heartbeat();
+            }
+        }
+
+        let task = Arc::new(task);
         let owner =
             task.address.and_then(|address| index.by_address.get(&address)).map(|owner| owner.attempt);
         if let Some(owner) = owner.filter(|owner| *owner != task.attempt) {
@@ -115,6 +130,11 @@ impl LocalTasks {
             connections_total: AtomicU64::new(0),
             address_released: CancellationToken::new(),
         });
+    }
+
+    /// Wakes the links, which watch the set of draining tasks.
+    fn request_heartbeat(&self) {
+        self.draining.send_modify(|_| ());
     }
 
     pub(crate) fn remove(&self, attempt: AttemptId) {
@@ -165,6 +185,19 @@ impl LocalTasks {
 
     pub(crate) fn contains(&self, attempt: AttemptId) -> bool {
         self.read().by_attempt.contains_key(&attempt)
+    }
+
+    pub(crate) fn is_unready(&self, attempt: AttemptId) -> bool {
+        self.read().by_attempt.get(&attempt).is_some_and(|entry| entry.task.is_unready())
+    }
+
+    pub(crate) fn unready(&self) -> BTreeSet<AttemptId> {
+        self.read()
+            .by_attempt
+            .iter()
+            .filter(|(_, entry)| entry.task.is_unready())
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// Returns the tasks that have ports.
@@ -219,8 +252,15 @@ impl LocalTasks {
         if task.tenant != target.tenant || target.run.is_some_and(|run| run != task.run) {
             return Err(Refusal::Unknown);
         }
+        if target.term.as_ref().is_some_and(|term| term.restarts != task.restarts) {
+            return Err(Refusal::Deposed);
+        }
+
         let (port, hold) = match &target.port {
             TargetPort::Balanced(_) if self.is_draining(task.attempt) => return Err(Refusal::Draining),
+            TargetPort::Balanced(_) if !task.health.was_ready && target.term.is_none() => {
+                return Err(Refusal::Starting);
+            }
             TargetPort::Balanced(name) => {
                 let port = task.ports.get(name).ok_or(Refusal::Unknown)?;
                 entry.connections_total.fetch_add(1, Ordering::Relaxed);

@@ -1,7 +1,7 @@
 //! The protocol between proxies. After the TLS handshake, the caller sends a [`Hello`] that asks for one of two things:
 //!
 //! - A tunnel. The reply is a `Result<(), Refusal>`, after which the connection carries the task's bytes.
-//! - A [`link`]. The receiver sends a [`Heartbeat`] every second, and whenever one of its tasks starts to drain.
+//! - A [`link`]. The receiver sends a [`Heartbeat`] every second, and whenever one of its tasks starts to drain or changes its health.
 
 pub(crate) mod link;
 
@@ -50,6 +50,7 @@ enum Purpose {
 struct Heartbeat {
     serving: BTreeSet<AttemptId>,
     draining: BTreeSet<AttemptId>,
+    unready: BTreeSet<AttemptId>,
 }
 
 /// The node at the other end of a connection.
@@ -180,7 +181,9 @@ async fn serve_link(proxy: &Proxy, mut stream: Stream, remote: &Remote) -> io::R
     loop {
         remote.check(proxy)?;
         let current = draining.borrow_and_update().clone();
-        frame::write(&mut stream, &Heartbeat { serving: proxy.tasks.serving(), draining: current }).await?;
+        let heartbeat =
+            Heartbeat { serving: proxy.tasks.serving(), draining: current, unready: proxy.tasks.unready() };
+        frame::write(&mut stream, &heartbeat).await?;
         let _ = timeout(HEARTBEAT_INTERVAL, draining.changed()).await;
     }
 }

@@ -11,6 +11,7 @@ use crate::control::ServiceCounters;
 use crate::limits::Gauge;
 use crate::local::{Target, TargetPort, Term};
 use crate::peer::link::Link;
+use crate::server::Proxy;
 use crate::table::{AttemptId, Endpoint, Port, Protocol, Service, Table};
 
 /// The tasks that can see a name.
@@ -56,10 +57,23 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// Returns the backends in the order in which to try them: round robin, ready ones first.
-    pub(crate) fn candidates(&self) -> impl Iterator<Item = &Arc<Backend>> {
+    /// Returns the backends in the order in which to try them: round robin, ready ones first. Those that their own
+    /// nodes find unready are last, whatever the table says.
+    pub(crate) fn candidates<'a>(
+        &'a self,
+        proxy: &'a Proxy,
+    ) -> impl Iterator<Item = &'a Arc<Backend>> + Send {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        rotate(&self.ready, turn).chain(rotate(&self.fallback, turn))
+
+        // Unready backends lose their turns, which would otherwise all go to the next ready one.
+        if let Some(skipped @ 1..) = rotate(&self.ready, turn).position(|backend| !backend.is_unready(proxy))
+        {
+            self.turn.fetch_add(skipped, Ordering::Relaxed);
+        }
+
+        let in_turn = || rotate(&self.ready, turn).chain(rotate(&self.fallback, turn));
+        let passing = in_turn().filter(move |backend| !backend.is_unready(proxy));
+        passing.chain(in_turn().filter(move |backend| backend.is_unready(proxy)))
     }
 
     pub(crate) fn backends(&self) -> impl Iterator<Item = &Arc<Backend>> {
@@ -215,7 +229,11 @@ impl Builder<'_> {
             run: service.run,
             attempt: endpoint.attempt,
             port: TargetPort::Balanced(name.clone()),
-            term: service.term.map(|number| Term { service: service.name.clone(), number }),
+            term: service.term.map(|number| Term {
+                service: service.name.clone(),
+                number,
+                restarts: service.leader_restarts,
+            }),
         };
         let location = self.locate(endpoint);
         let backend = self.next.backends.get(&target).or(self.previous.backends.get(&target)).cloned();

@@ -42,11 +42,13 @@ pub struct Service {
     pub ports: Vec<Port>,
     /// The instances that are ready.
     pub ready: Vec<Endpoint>,
-    /// The instances that were ready earlier. They get traffic only if no ready one takes it.
+    /// The instances that have started, but are not known to be ready. They get traffic only if no ready one takes it.
     pub fallback: Vec<Endpoint>,
     /// Set if the address leads to the service's leader. It increases when the leader changes, which closes the
     /// connections of earlier terms.
     pub term: Option<u64>,
+    /// With `term`, the [`Task::restarts`] of the leader.
+    pub leader_restarts: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,6 +93,9 @@ pub struct Endpoint {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     pub attempt: AttemptId,
+    /// How often the node has restarted the attempt, which identifies its process.
+    pub restarts: u32,
+    pub health: TaskHealth,
     pub tenant: String,
     pub run: u64,
     /// The address that only this task has. `None` means the host's network: the task then cannot be identified as a
@@ -105,4 +110,19 @@ pub struct Task {
     pub proxy_protocol: BTreeSet<u16>,
     /// What the [`Builtin`](crate::Builtin) service must know about it. The proxy does not interpret this.
     pub context: serde_json::Value,
+}
+
+/// What the node's checks have shown about a process. It applies at once, with or without the servers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskHealth {
+    /// `None` until the checks reach a verdict.
+    pub is_ready: Option<bool>,
+    /// A process gets no load-balanced traffic before this is set, whatever the routes say.
+    pub was_ready: bool,
+}
+
+impl Task {
+    pub(crate) fn is_unready(&self) -> bool {
+        !self.ports.is_empty() && (self.health.is_ready == Some(false) || !self.health.was_ready)
+    }
 }

@@ -6,7 +6,7 @@
 
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// The result of [`empty`].
@@ -27,13 +27,15 @@ pub fn discard(dir: &Path, trash: &Path) -> io::Result<()> {
     let Some(name) = dir.file_name().and_then(|name| name.to_str()) else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the directory has no name"));
     };
-    match fs::symlink_metadata(dir) {
-        Ok(_) => {}
+    let inode = match fs::symlink_metadata(dir) {
+        Ok(metadata) => metadata.ino(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
-    }
+    };
     create_trash_dir(trash)?;
-    move_to_free_name(dir, |number| trash.join(format!("{name}.{number}")))
+
+    // Restarted services discard many directories of the same name.
+    move_to_free_name(dir, |number| trash.join(format!("{name}.{inode}.{number}")))
 }
 
 /// Deletes the contents of the trash until `stop` returns true. Entries that cannot be deleted are left for

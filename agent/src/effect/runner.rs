@@ -95,12 +95,21 @@ impl<D: Disk> EffectRunner<D> {
                 Effect::Start(assignments) => {
                     for assignment in assignments {
                         match &rejection {
-                            None => self.start(&assignment),
+                            None => self.start(&assignment, 0),
                             Some(cause) => {
                                 let attempt = assignment.attempt;
                                 let cause = cause.clone();
                                 results.push(EffectResult::StartFailed { attempt, cause });
                             }
+                        }
+                    }
+                }
+                Effect::Restart { assignment, state } => {
+                    match self.journal.prepare_restart(&assignment.name, &state) {
+                        Ok(()) => self.start(&assignment, state.restarts()),
+                        Err(error) => {
+                            let cause = format!("cannot record the restart: {error}");
+                            results.push(EffectResult::StartFailed { attempt: assignment.attempt, cause });
                         }
                     }
                 }
@@ -201,10 +210,11 @@ impl<D: Disk> EffectRunner<D> {
         self.executors.iter_mut().find_map(|executor| executor.self_test().err())
     }
 
-    fn start(&mut self, assignment: &Assignment) {
+    fn start(&mut self, assignment: &Assignment, restarts: u32) {
         let Intent::Start(launch) = &assignment.intent else { return };
         let kind = launch.program.kind();
-        let launch = self.paths.launch(self.journal.boot_id(), assignment.attempt, &assignment.name, launch);
+        let launch =
+            self.paths.launch(self.journal.boot_id(), assignment.attempt, &assignment.name, launch, restarts);
         self.with_executor(kind, |executor| executor.start(launch));
     }
 
@@ -230,6 +240,7 @@ impl Paths {
         attempt: AttemptHandle,
         name: &str,
         launch: &Launch,
+        restarts: u32,
     ) -> executor::Launch {
         executor::Launch {
             attempt,
@@ -237,6 +248,7 @@ impl Paths {
             dir: self.dir(name),
             boot_id: boot_id.to_owned(),
             contact: self.contact.clone(),
+            restarts,
             params: launch.clone(),
         }
     }

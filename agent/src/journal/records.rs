@@ -2,6 +2,7 @@
 
 use berth_shim::record::Record;
 use berth_types::id::JournalId;
+use berth_types::model::Crashes;
 use berth_types::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -24,10 +25,45 @@ impl Header {
 /// The progress of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct State {
-    /// When the attempt's process started, as wall-clock time and as time since boot.
+    /// When the attempt's latest process started, as wall-clock time and as time since boot.
     pub started: Option<(Timestamp, BootTime)>,
     /// Set once the attempt has been asked to stop.
     pub stop: Option<StopCause>,
+    /// Set once a process of a service has exited on its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart: Option<RestartState>,
+}
+
+impl State {
+    pub fn crashes(&self) -> Option<Crashes> {
+        self.restart.map(|restart| restart.crashes)
+    }
+
+    pub fn restarts(&self) -> u32 {
+        self.crashes().map_or(0, Crashes::restarts)
+    }
+
+    /// Returns false until the first start, and from each crash until the next start.
+    pub fn has_process(&self) -> bool {
+        self.started.is_some() && self.restart.is_none_or(|restart| restart.has_started)
+    }
+
+    /// Returns true if the attempt has no process, and waits for its restart.
+    pub fn is_in_backoff(&self) -> bool {
+        self.crashes().is_some_and(|crashes| crashes.in_backoff)
+    }
+}
+
+/// The restarts of a service's attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestartState {
+    pub crashes: Crashes,
+    /// The end of the latest backoff.
+    pub due: BootTime,
+    /// Whether the process after the latest crash has started.
+    pub has_started: bool,
+    /// Set while the restarted process passes its health check.
+    pub ready_since: Option<BootTime>,
 }
 
 /// Why the agent asked an attempt to stop.

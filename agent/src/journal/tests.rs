@@ -35,7 +35,11 @@ fn reopening_restores_all_records() {
     journal.persist_fence(fence).unwrap();
     journal.record_ack(17).unwrap();
     journal.persist_assignments(&[&start(1), &start(2)]).unwrap();
-    let state = State { started: Some((Timestamp(5), BootTime(6))), stop: Some(StopCause::TimedOut) };
+    let state = State {
+        started: Some((Timestamp(5), BootTime(6))),
+        stop: Some(StopCause::TimedOut),
+        ..State::default()
+    };
     journal.record_state("a1", &state).unwrap();
     journal.record_result("a1", AttemptHandle(1), &sample_result()).unwrap();
     journal.record_forgotten("a2", Timestamp(7)).unwrap();

@@ -78,7 +78,7 @@ fn get(key: String, query: &mut Query) -> Result<Call, Error> {
     let index = query.number("index")?.unwrap_or(0);
     let wait_ms = query.0.remove("wait").map(|wait| parse_millis(&wait)).transpose()?;
     let wait_ms = wait_ms.filter(|wait| *wait > 0).unwrap_or(DEFAULT_WAIT_MS).min(WAIT_MAX.0);
-    let request = KvReadRequest { attempt: 0, key, recurse, index, wait_ms };
+    let request = KvReadRequest { attempt: 0, restarts: 0, key, recurse, index, wait_ms };
     Ok(Call::Read { request, raw: !recurse && query.flag("raw")? })
 }
 

@@ -68,7 +68,9 @@ impl Instance {
         servers: &Connections<'_>,
         request: KvReadRequest,
     ) -> Result<KvReadReply, Error> {
-        let reply = servers.read(KvReadRequest { attempt: self.task.attempt.0, ..request }).await?;
+        let reply = servers
+            .read(KvReadRequest { attempt: self.task.attempt.0, restarts: self.task.restarts, ..request })
+            .await?;
         self.drive(servers, Step::after_read(holder(reply.leader)?)).await?;
         Ok(reply)
     }
@@ -96,7 +98,12 @@ impl Instance {
     }
 
     fn write_request(&self, write: Write) -> KvWriteRequest {
-        KvWriteRequest { attempt: self.task.attempt.0, write: Some(write), requested_ms: clock::boot_ms() }
+        KvWriteRequest {
+            attempt: self.task.attempt.0,
+            restarts: self.task.restarts,
+            write: Some(write),
+            requested_ms: clock::boot_ms(),
+        }
     }
 
     /// Returns `None` if the instance has no such session.
@@ -105,7 +112,7 @@ impl Instance {
         servers: &Connections<'_>,
         session: u64,
     ) -> Result<Option<SessionOptions>, Error> {
-        let renewal = servers.renew(self.task.attempt.0, session).await?;
+        let renewal = servers.renew(self.task.attempt.0, self.task.restarts, session).await?;
         let step = Step::after_renewal(parse_renewal(session, &renewal)?);
         match self.drive(servers, step).await {
             Ok(()) => Ok(renewal.reply.session),
@@ -124,7 +131,8 @@ impl Instance {
                     locking.on_locked(guard.as_ref().and_then(FenceGuard::deadline))
                 }
                 Step::Renew(renewing) => {
-                    let renewal = servers.renew(self.task.attempt.0, renewing.session).await?;
+                    let renewal =
+                        servers.renew(self.task.attempt.0, self.task.restarts, renewing.session).await?;
                     renewing
                         .on_renewed(parse_renewal(renewing.session, &renewal)?, BootTime(clock::boot_ms()))
                 }

@@ -184,12 +184,16 @@ impl Pool {
 }
 
 impl Connections<'_> {
-    pub(super) async fn renew(&self, attempt: u64, session: u64) -> Result<Renewal, Error> {
+    pub(super) async fn renew(&self, attempt: u64, restarts: u32, session: u64) -> Result<Renewal, Error> {
         self.hedge(|mut client| async move {
             let sent = Now::read().boot;
             Ok(Renewal {
                 sent,
-                reply: client.locks.renew(RenewSessionRequest { attempt, session }).await?.into_inner(),
+                reply: client
+                    .locks
+                    .renew(RenewSessionRequest { attempt, session, restarts })
+                    .await?
+                    .into_inner(),
             })
         })
         .await
@@ -215,7 +219,7 @@ impl Connections<'_> {
             sleep(wait.min(DEGRADED_WAIT)).await;
             return None;
         };
-        let mut client = self.find_server(request.attempt).await.ok()?;
+        let mut client = self.find_server(request.attempt, request.restarts).await.ok()?;
         Some(timeout(wait + HEDGE_DELAY, client.locks.read(request)).await.ok()?.ok()?.into_inner())
     }
 
@@ -234,7 +238,7 @@ impl Connections<'_> {
     }
 
     async fn write_once(&self, request: KvWriteRequest) -> Result<KvWriteReply, Error> {
-        let mut client = self.find_server(request.attempt).await?;
+        let mut client = self.find_server(request.attempt, request.restarts).await?;
         let _permit = client.calls.acquire().await;
         match timeout(CALL_TIMEOUT, client.locks.write(request)).await {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
@@ -247,9 +251,10 @@ impl Connections<'_> {
     }
 
     /// Returns a server that has just answered a read, and so can reach a quorum.
-    async fn find_server(&self, attempt: u64) -> Result<Client, Error> {
+    async fn find_server(&self, attempt: u64, restarts: u32) -> Result<Client, Error> {
         self.hedge(|mut client| async move {
-            let probe = KvReadRequest { attempt, key: PROBE_KEY.to_owned(), ..KvReadRequest::default() };
+            let probe =
+                KvReadRequest { attempt, restarts, key: PROBE_KEY.to_owned(), ..KvReadRequest::default() };
             match client.locks.read(probe).await {
                 Err(status) if error_code(&status) != Some(ErrorCode::Overloaded) => Err(status),
                 // The rate limit for reads must not block writes.

@@ -29,6 +29,7 @@ pub(super) struct OpenRequest {
     streams: VecDeque<(Stream, Reader)>,
     follow: bool,
     finished: bool,
+    may_restart: bool,
     credit: u64,
     /// When the request ran out of flow-control credit.
     starved_since: Option<BootTime>,
@@ -58,6 +59,7 @@ impl OpenRequest {
             streams: streams.iter().map(reader).collect::<io::Result<_>>()?,
             follow: open.follow,
             finished: location.finished,
+            may_restart: location.may_restart,
             credit: open.credit_bytes,
             starved_since: (open.credit_bytes == 0).then_some(now),
         })
@@ -129,7 +131,7 @@ impl OpenRequest {
             Chunk::Gap { bytes } => Some(Frame::Gap(LogGap { stream, offset, bytes })),
             Chunk::Wait => None,
             Chunk::End => {
-                self.finished = true;
+                self.finished |= !self.may_restart;
                 None
             }
         })
@@ -145,6 +147,6 @@ pub(super) fn streams(open: &LogOpen) -> Option<&'static [Stream]> {
         LogStream::Both if matches!(open.from, Some(From::Offset(1..))) => return None,
         LogStream::Both => &[Stream::Stdout, Stream::Stderr],
     };
-    // Attempts are never restarted in place, so only incarnation 0 exists.
+    // The processes of an attempt share one log, so only incarnation 0 exists.
     (open.incarnation == 0).then_some(streams)
 }

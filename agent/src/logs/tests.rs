@@ -37,6 +37,7 @@ pub(crate) fn located(dir: &Path, finished: bool) -> AttemptLocation {
         dir: dir.to_owned(),
         kind: ExecutorKind::Exec,
         finished,
+        may_restart: false,
     }
 }
 

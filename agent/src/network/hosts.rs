@@ -99,10 +99,12 @@ impl HostsFiles {
         self.users.remove(attempt);
     }
 
-    /// Deletes the files of a previous agent process that no recovered task uses.
-    pub(super) fn remove_leftovers(&self) {
+    /// Deletes the files of a previous agent process that no recovered task uses. Those of `tenants` stay, because
+    /// their services may restart before the servers have sent any names.
+    pub(super) fn remove_leftovers(&self, tenants: &BTreeSet<String>) {
+        let kept: BTreeSet<PathBuf> = tenants.iter().map(|tenant| self.dir.join(tenant)).collect();
         let paths = fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|entry| entry.path());
-        for path in paths.filter(|path| !self.files.contains_key(path)) {
+        for path in paths.filter(|path| !self.files.contains_key(path) && !kept.contains(path)) {
             let _ = fs::remove_file(path);
         }
     }

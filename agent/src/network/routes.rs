@@ -132,6 +132,7 @@ fn services(route: &Route) -> Vec<Service> {
         ready: Vec::new(),
         fallback: Vec::new(),
         term: None,
+        leader_restarts: 0,
     };
     let mut services = Vec::from_iter(route.virtual_ip.map(|virtual_ip| Service {
         ready: endpoints(route, |target| target.ready),
@@ -142,6 +143,7 @@ fn services(route: &Route) -> Vec<Service> {
         services.push(Service {
             ready: endpoints(route, |target| leader.holder == Some(target.attempt)),
             term: Some(leader.term),
+            leader_restarts: leader.holder_restarts,
             ..name(leader.leader_ip, |port| port.publish_leader)
         });
         services.push(Service {

@@ -62,6 +62,8 @@ pub(super) struct Connection {
 impl Connection {
     /// Starts connecting in the background. Connection events are sent to the agent handle in `context`.
     pub(super) fn open(context: ConnectionContext) -> Connection {
+        context.secrets.iter().for_each(SecretClient::on_session_lost);
+
         let (outgoing, queue) = mpsc::channel(QUEUE_CAPACITY);
         let (welcomed, welcome) = oneshot::channel();
         let open = CancellationToken::new();

@@ -27,6 +27,7 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug)]
 pub(super) struct Instance {
     pub(super) attempt: AttemptHandle,
+    pub(super) restarts: u32,
     pub(super) location: AttemptLocation,
     pub(super) service: ServiceTask,
     pub(super) started: BootTime,

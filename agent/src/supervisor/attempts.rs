@@ -51,6 +51,8 @@ pub struct Attempts {
     live: usize,
     /// Number of live attempts that have not started yet.
     starting: usize,
+    /// When the backoffs of crashed services end.
+    backoffs: BTreeSet<(BootTime, AttemptHandle)>,
     /// The timeout deadlines of live attempts.
     deadlines: BTreeSet<(BootTime, AttemptHandle)>,
     /// The disconnect timeouts of live attempts.
@@ -98,6 +100,12 @@ impl Attempt {
         )
     }
 
+    /// Returns when the attempt's backoff ends. A stop ends it at once, because there is no process to wait for.
+    fn backoff_end(&self) -> Option<BootTime> {
+        let restart = self.state.restart.filter(|restart| restart.crashes.in_backoff)?;
+        Some(if self.state.stop.is_some() { BootTime(0) } else { restart.due })
+    }
+
     fn deadline(&self) -> Option<BootTime> {
         let timeout = self.launch.as_ref()?.runtime.timeout?;
         self.state.started.map(|(_, boot)| boot + timeout)
@@ -106,8 +114,7 @@ impl Attempt {
     /// Returns true if the attempt is frozen when its disconnect timeout expires. One that has not started has no work
     /// to lose, and must not start later.
     pub(super) fn is_freezable(&self) -> bool {
-        self.state.started.is_some()
-            && self.launch.as_ref().is_some_and(|launch| launch.freeze_limit.is_some())
+        self.state.has_process() && self.launch.as_ref().is_some_and(|launch| launch.freeze_limit.is_some())
     }
 
     pub(super) fn disconnect_timeout(&self) -> Option<Millis> {
@@ -231,6 +238,11 @@ impl Attempts {
         self.ages.range(first..=last).map(|&(_, at, attempt)| (at, attempt))
     }
 
+    /// Returns the ends of the backoffs of crashed services, earliest first.
+    pub fn backoffs(&self) -> impl Iterator<Item = (BootTime, AttemptHandle)> {
+        self.backoffs.iter().copied()
+    }
+
     /// Returns the timeout deadlines of live attempts that are neither stopping nor frozen, earliest first.
     pub fn deadlines(&self) -> impl Iterator<Item = (BootTime, AttemptHandle)> {
         self.deadlines.iter().copied()
@@ -268,6 +280,7 @@ impl Attempts {
             return;
         }
         self.live += 1;
+        self.backoffs.extend(attempt.backoff_end().map(|end| (end, handle)));
         self.starting += usize::from(attempt.state.started.is_none());
         if self.expired.contains_key(&handle) {
             return;
@@ -284,6 +297,9 @@ impl Attempts {
             return;
         }
         self.live -= 1;
+        if let Some(end) = attempt.backoff_end() {
+            self.backoffs.remove(&(end, handle));
+        }
         self.starting -= usize::from(attempt.state.started.is_none());
         if let Some(deadline) = attempt.deadline() {
             self.deadlines.remove(&(deadline, handle));

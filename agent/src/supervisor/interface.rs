@@ -92,7 +92,7 @@ pub enum Output {
     Contact(Contact),
     /// Starts the health checks of a service's attempt. Their results arrive as [`Input::Health`].
     StartChecks(AttemptHandle),
-    /// Stops them, because the attempt has finished.
+    /// Stops them, because its process has exited.
     StopChecks(AttemptHandle),
     /// Runs an effect after all earlier ones. May block.
     Effect(Effect),
@@ -108,6 +108,8 @@ pub struct AttemptLocation {
     pub kind: ExecutorKind,
     /// If true, the attempt's logs are complete.
     pub finished: bool,
+    /// If true, the exit of a process does not end the logs.
+    pub may_restart: bool,
 }
 
 /// The attempts that may have new output since the previous poll.

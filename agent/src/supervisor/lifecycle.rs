@@ -95,7 +95,7 @@ impl Supervisor {
     }
 
     /// Validates a launch spec independently of the server. Returns the reason if this node cannot run it.
-    fn rejection_reason(&self, launch: &Launch) -> Option<String> {
+    pub(super) fn rejection_reason(&self, launch: &Launch) -> Option<String> {
         let kind = launch.program.kind();
         if !self.config.kinds.contains(&kind) {
             return Some(format!("the node has no {} executor", kind.as_str()));
@@ -222,7 +222,7 @@ impl Supervisor {
     pub(super) fn on_executor_event(&mut self, event: Event, now: Now, out: &mut Vec<Output>) {
         match event {
             Event::Started { attempt, at, ports } => self.on_started(attempt, (at, now.boot), ports, out),
-            Event::Ended { attempt, end } => self.on_finished(attempt, end, now, out),
+            Event::Ended { attempt, end } => self.on_exit(attempt, end, now, out),
         }
     }
 
@@ -235,12 +235,22 @@ impl Supervisor {
         ports: Vec<PublishedPort>,
         out: &mut Vec<Output>,
     ) {
-        let unstarted = self.attempts.get(handle).filter(|a| a.is_live() && a.state.started.is_none());
-        let Some(attempt) = unstarted else { return };
+        let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.is_live()) else { return };
+        if attempt.state.has_process() || attempt.state.is_in_backoff() {
+            return;
+        }
+        if attempt.state.restarts() > 0 {
+            // Only the ports of the latest process matter, so reports do not pile up during an outage.
+            self.reports.withdraw(handle);
+        }
+
         attempt.span(handle).in_scope(|| tracing::debug!("attempt started"));
         let name = attempt.name.clone();
         let mut state = attempt.state;
         state.started = Some(started);
+        if let Some(restart) = &mut state.restart {
+            restart.has_started = true;
+        }
         out.push(Output::Effect(Effect::RecordState { name, state }));
         let tracked =
             self.attempts.update(handle, |attempt| attempt.state = state).is_some_and(|a| !a.abandoned);
@@ -289,7 +299,7 @@ impl Supervisor {
         self.reports.push(handle, update);
     }
 
-    /// Fails an attempt whose assignment the node could not persist.
+    /// Fails an attempt whose assignment or restart the node could not persist.
     pub(super) fn on_start_failed(
         &mut self,
         attempt: AttemptHandle,
@@ -297,7 +307,12 @@ impl Supervisor {
         now: Now,
         out: &mut Vec<Output>,
     ) {
-        self.attempts.update(attempt, |attempt| attempt.journaled = false);
+        // After a failed restart, the directory with the log remains.
+        self.attempts.update(attempt, |attempt| {
+            if attempt.state.restart.is_none() {
+                attempt.journaled = false;
+            }
+        });
         self.on_finished(
             attempt,
             AttemptResult::not_started(EndReason::StartFailed(cause.into()), FailureSource::Node, now.wall),

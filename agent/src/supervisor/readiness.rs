@@ -68,11 +68,21 @@ impl Supervisor {
         let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.service().is_some()) else {
             return;
         };
-        if attempt.kind() == Some(ExecutorKind::Fake) {
-            self.readiness.set(handle, HealthStatus { ready: true, ..HealthStatus::default() });
+        if let (Some(ExecutorKind::Fake), Some((_, started))) = (attempt.kind(), attempt.state.started) {
+            self.on_health(handle, HealthStatus { ready: true, ..HealthStatus::default() }, started, out);
         } else {
             out.push(Output::StartChecks(handle));
         }
+    }
+
+    /// Reports an attempt's crashes without waiting for a verdict, because its locks depend on them.
+    pub(super) fn report_journaled_crashes(&mut self, handle: AttemptHandle) {
+        let Some(restart) = self.attempts.get(handle).and_then(|attempt| attempt.state.restart) else {
+            return;
+        };
+        let ready = restart.ready_since.is_some();
+        self.readiness
+            .set(handle, HealthStatus { ready, crashes: Some(restart.crashes), ..HealthStatus::default() });
     }
 
     pub(super) fn stop_checks(&mut self, handle: AttemptHandle, out: &mut Vec<Output>) {
@@ -82,10 +92,21 @@ impl Supervisor {
         }
     }
 
-    pub(super) fn on_health(&mut self, handle: AttemptHandle, status: HealthStatus) {
-        if self.attempts.get(handle).is_some_and(|attempt| attempt.is_live() && attempt.service().is_some()) {
-            self.readiness.set(handle, status);
+    pub(super) fn on_health(
+        &mut self,
+        handle: AttemptHandle,
+        status: HealthStatus,
+        now: BootTime,
+        out: &mut Vec<Output>,
+    ) {
+        let Some(attempt) = self.attempts.get(handle) else { return };
+        if !attempt.is_live() || attempt.service().is_none() || !attempt.state.has_process() {
+            return;
         }
+
+        self.track_recovery(handle, status.ready, now, out);
+        let crashes = self.attempts.get(handle).and_then(|attempt| attempt.state.crashes());
+        self.readiness.set(handle, HealthStatus { crashes, ..status });
     }
 }
 

@@ -1,7 +1,7 @@
 //! Recovery at startup: the journal lists the accepted attempts, and the executors report their current
 //! state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_executors::executor::{AttemptResult, Contact, Launch, PublishedPort, Recovered};
 use berth_types::command::AttemptUpdate;
@@ -30,6 +30,8 @@ pub struct Recovery<D> {
     journal: Journal<D>,
     attempts: Attempts,
     launches: BTreeMap<ExecutorKind, Vec<Launch>>,
+    /// The attempts from before a reboot, which the servers may have replaced long ago.
+    from_earlier_boots: BTreeSet<AttemptHandle>,
 }
 
 impl<D: Disk> Recovery<D> {
@@ -41,7 +43,8 @@ impl<D: Disk> Recovery<D> {
         let (journal, entry) = Journal::open(disk, config.new_journal_id, &config.boot_id)?;
         let attempts = Attempts::default();
         let launches = BTreeMap::new();
-        let mut recovery = Recovery { config, journal, attempts, launches };
+        let mut recovery =
+            Recovery { config, journal, attempts, launches, from_earlier_boots: BTreeSet::new() };
         for entry in entry {
             recovery.add_entry(entry);
         }
@@ -60,8 +63,16 @@ impl<D: Disk> Recovery<D> {
             return;
         }
         let is_current_boot = entry.boot_id == self.config.boot_id;
-        let executor_launch =
-            self.config.paths.launch(&entry.boot_id, handle, &entry.assignment.name, &launch);
+        if !is_current_boot {
+            self.from_earlier_boots.insert(handle);
+        }
+        let executor_launch = self.config.paths.launch(
+            &entry.boot_id,
+            handle,
+            &entry.assignment.name,
+            &launch,
+            entry.state.restarts(),
+        );
         self.launches.entry(kind).or_default().push(executor_launch);
         let mut state = entry.state;
         state.started = state.started.filter(|_| is_current_boot);
@@ -145,7 +156,11 @@ impl<D: Disk> Recovery<D> {
                 None => AttemptResult::not_started(EndReason::NodeLost, FailureSource::Task, now.wall),
             };
             // `on_finished` only removes abandoned attempts, and there are none this early in startup.
-            supervisor.on_finished(attempt, end, now, &mut outputs);
+            if self.from_earlier_boots.contains(&attempt) {
+                supervisor.on_finished(attempt, end, now, &mut outputs);
+            } else {
+                supervisor.recover_exit(attempt, end, now, &mut outputs);
+            }
         }
         supervisor.recover_expired(now.boot, &mut outputs);
         supervisor.startup_outputs = outputs;
@@ -162,13 +177,16 @@ impl Supervisor {
         now: Now,
         out: &mut Vec<Output>,
     ) {
-        match self.attempts.get(attempt).and_then(|attempt| attempt.state.started) {
+        let Some(state) = self.attempts.get(attempt).map(|attempt| attempt.state) else { return };
+        self.report_journaled_crashes(attempt);
+
+        match state.started {
             // The previous process may have crashed before sending the report.
-            Some((at, _)) => {
+            Some((at, _)) if state.has_process() => {
                 self.reports.push(attempt, AttemptUpdate::Started { at, ports });
                 self.start_checks(attempt, out);
             }
-            None => {
+            Some(_) | None => {
                 let since = BootTime(now.boot.0.saturating_sub(now.wall.since(started).0));
                 self.on_started(attempt, (started, since), ports, out);
             }

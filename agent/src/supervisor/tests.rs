@@ -22,6 +22,7 @@ use crate::supervisor::session::SessionId;
 
 mod crashes;
 mod freezing;
+mod restarts;
 mod sessions;
 
 const DAY: Millis = Millis(86_400_000);

@@ -141,7 +141,10 @@ impl<'a> Supervisor<'a> {
         let output = |pipe, stream| Output {
             stream,
             pipe: Some(pipe),
-            log: Writer::new(Path::new("."), stream, spec.log).masking_tokens(spec.secrets.as_ref()),
+            // A restarted service continues its log.
+            log: Writer::resume(Path::new("."), stream, spec.log)
+                .unwrap_or_else(|_| Writer::new(Path::new("."), stream, spec.log))
+                .masking_tokens(spec.secrets.as_ref()),
         };
         let mut supervisor = Supervisor {
             spec,

@@ -53,6 +53,9 @@ pub(super) fn attempt_labels(config: &Config, launch: &Launch) -> Vec<String> {
     let mut labels = agent_labels(config);
     labels.push(format!("berth.attempt={}", launch.attempt.0));
     labels.push(format!("berth.name={}", launch.name));
+    if launch.restarts > 0 {
+        labels.push(format!("berth.restarts={}", launch.restarts));
+    }
     labels
 }
 
@@ -60,7 +63,11 @@ pub(super) fn attempt_labels(config: &Config, launch: &Launch) -> Vec<String> {
 /// and otherwise derives the name from the current configuration.
 pub(super) fn resolve_name(config: &Config, launch: &Launch) -> String {
     let recorded = ContainerRecord::find(&launch.dir).flatten().map(|record| record.container);
-    recorded.unwrap_or_else(|| name(config, &launch.name))
+    recorded.unwrap_or_else(|| match launch.restarts {
+        0 => name(config, &launch.name),
+        // The engine may not have removed the previous container yet.
+        restarts => name(config, &format!("{}.r{restarts}", launch.name)),
+    })
 }
 
 pub(super) fn listed_name(listed: &ContainerSummary) -> Option<String> {

@@ -165,7 +165,10 @@ impl Monitor {
     fn handle_outcome(&mut self, done: TaskOutcome) {
         match done {
             TaskOutcome::Attempt(attempt) => {
-                self.attempts.remove(&attempt);
+                // The entry may already belong to a restart.
+                if self.attempts.get(&attempt).is_some_and(watch::Sender::is_closed) {
+                    self.attempts.remove(&attempt);
+                }
             }
             TaskOutcome::NotRemoved(container) => {
                 self.pending_removals.insert(container);

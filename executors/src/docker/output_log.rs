@@ -63,6 +63,14 @@ impl OutputLog {
         OutputLog { cursor_path, streams, saved: None, dir, marks, progress }
     }
 
+    /// Makes the output of a new container follow that of the attempt's earlier ones.
+    pub(super) fn begin_container(mut self) {
+        for stream in &mut self.streams {
+            stream.position = Position { time: 0, offset: stream.writer.offset() };
+        }
+        self.save();
+    }
+
     /// Masks these secrets in the container's progress reports.
     pub(super) fn mask(&mut self, secrets: SecretValues) {
         self.progress.mask_secrets(secrets);

@@ -217,6 +217,7 @@ mod tests {
             boot_id: String::new(),
             dir: dir.to_owned(),
             contact: Default::default(),
+            restarts: 0,
             params: test_launch(Program::Container { image: "any:1".to_owned(), command: Vec::new() }),
         }
     }

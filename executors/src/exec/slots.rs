@@ -148,6 +148,9 @@ impl Slots {
         if own.len() >= SPARE_SLOTS_PER_TENANT {
             state.end_idle(own[0]);
         }
+
+        // A restarted service takes over whatever is left of its previous slot.
+        state.ending.remove(&launch.name);
         state.held.insert(launch.name.clone(), HeldSlot::named(&launch.name));
         None
     }

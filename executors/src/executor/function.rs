@@ -72,6 +72,7 @@ mod tests {
             dir: dir.path().to_owned(),
             boot_id: String::new(),
             contact: dir.path().join("contact"),
+            restarts: 0,
             params: test_launch(Program::Container { image: "etl".to_owned(), command: argv[2..].to_vec() }),
         };
         expect_result(&launch, &argv).unwrap();

@@ -67,6 +67,7 @@ fn launch(attempt: u64, runs_for: u64) -> Launch {
         dir: PathBuf::new(),
         boot_id: "boot".to_owned(),
         contact: PathBuf::new(),
+        restarts: 0,
         params: test_launch(program(Millis(runs_for), 0, "")),
     }
 }

@@ -27,6 +27,8 @@ pub struct World {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Execution {
     pub attempt: AttemptHandle,
+    /// See [`Launch::restarts`].
+    pub restarts: u32,
     pub started: Timestamp,
     /// When it last ran, or `None` while it is unfinished. For an attempt that was killed while frozen, this is when
     /// it was frozen.
@@ -60,6 +62,7 @@ struct AttachedExecutor {
 
 #[derive(Debug)]
 struct Work {
+    restarts: u32,
     started: Timestamp,
     /// When the work is complete, unless it is frozen first.
     completes: Timestamp,
@@ -188,6 +191,11 @@ impl World {
         self.lock().history.clone().unwrap_or_default()
     }
 
+    /// Returns the [`Launch::restarts`] of an attempt's process, if it has one.
+    pub fn process(&self, attempt: AttemptHandle) -> Option<u32> {
+        self.lock().works.get(&attempt).filter(|work| work.end.is_none()).map(|work| work.restarts)
+    }
+
     pub fn running(&self) -> Vec<AttemptHandle> {
         self.lock().ends.iter().map(|(_, attempt)| *attempt).collect()
     }
@@ -214,16 +222,18 @@ impl World {
         let mut inner = self.lock();
         let attempt = launch.attempt;
         let now = inner.time();
+        let restarts = launch.restarts;
+        let is_duplicate =
+            inner.works.get(&attempt).is_some_and(|work| work.end.is_none() || work.restarts >= restarts);
         let rejection = match &launch.params.program {
-            Program::Fake { .. } if inner.works.contains_key(&attempt) => {
-                Some("the attempt was already started")
-            }
+            Program::Fake { .. } if is_duplicate => Some("the attempt was already started"),
             Program::Fake { runs_for, exit_code, output } => {
                 let ends = now + *runs_for;
                 let exit_code = *exit_code;
                 let output = output.clone();
                 let disconnect = launch.params.freeze_limit.and_then(|_| launch.disconnect_spec());
                 let work = Work {
+                    restarts,
                     started: now,
                     completes: ends,
                     disconnect,
@@ -237,7 +247,7 @@ impl World {
                 inner.ends.insert((ends, attempt));
                 inner.follow_contact(attempt);
                 if let Some(history) = &mut inner.history {
-                    history.push(Execution { attempt, started: now, ended: None });
+                    history.push(Execution { attempt, restarts, started: now, ended: None });
                 }
                 inner.events.push_back(Event::Started { attempt, at: now, ports: Vec::new() });
                 None
@@ -255,9 +265,14 @@ impl World {
 
     /// Ends an attempt with a signal, if it is running.
     pub fn stop(&self, attempt: AttemptHandle) {
+        self.kill(attempt, EndReason::FailedSignal(SIGTERM));
+    }
+
+    /// Ends an attempt with this result, if it is running.
+    pub fn kill(&self, attempt: AttemptHandle, reason: EndReason) {
         let mut inner = self.lock();
         let now = inner.time();
-        inner.finish(attempt, EndReason::FailedSignal(SIGTERM), now);
+        inner.finish(attempt, reason, now);
         self.deliver(&mut inner);
     }
 

@@ -139,7 +139,7 @@ mod tests {
         let image: Reference = format!("{host}/app").parse().unwrap();
         let (name, boot_id, dir, contact) = Default::default();
         let params = test_launch(Program::Transfer);
-        let launch = Launch { attempt: AttemptHandle(1), name, boot_id, dir, contact, params };
+        let launch = Launch { attempt: AttemptHandle(1), name, boot_id, dir, contact, restarts: 0, params };
         let access = Access::check(policy, &Secrets::new("/nowhere".into(), None), &launch, &image).await?;
         access.check_addresses(&image.registry).await
     }

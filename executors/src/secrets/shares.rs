@@ -63,6 +63,12 @@ impl Charge {
         Charge { tenant: launch.labels.tenant.clone(), bytes: sizes.sum() }
     }
 
+    /// Computes the size of the values alone.
+    pub(super) fn of_values(launch: &Launch, secrets: &SecretValues) -> Charge {
+        let pages = secrets.encode().len() as u64 / PAGE_BYTES + 2;
+        Charge { tenant: launch.labels.tenant.clone(), bytes: pages * PAGE_BYTES }
+    }
+
     pub(super) fn save(&self, dir: &SecretDir) -> std::io::Result<()> {
         dir.write_private(CHARGE_FILE, format!("{} {}", self.bytes, self.tenant).as_bytes())
     }

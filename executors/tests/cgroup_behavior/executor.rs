@@ -76,6 +76,7 @@ impl Fixture {
             dir: self.dir.path().to_owned(),
             boot_id: boot_id().unwrap(),
             contact: Default::default(),
+            restarts: 0,
             params: assignment::Launch {
                 limits: Limits {
                     cpu_milli: Some(500),

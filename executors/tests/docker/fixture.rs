@@ -117,6 +117,7 @@ impl DockerFixture {
             dir,
             boot_id: boot_id().unwrap(),
             contact: PathBuf::new(),
+            restarts: 0,
             params: assignment::Launch {
                 limits: Limits {
                     cpu_milli: Some(100),

@@ -57,6 +57,7 @@ fn launch(dirs: &AttemptDirs) -> Launch {
         dir,
         boot_id: berth_shim::process::boot_id().unwrap(),
         contact: Default::default(),
+        restarts: 0,
         params: test_launch(Program::Container {
             image: "berth-any:1".to_owned(),
             command: vec!["true".to_owned()],

@@ -148,6 +148,7 @@ impl ExecFixture {
             dir,
             boot_id: boot_id().unwrap(),
             contact: PathBuf::new(),
+            restarts: 0,
             params,
         }
     }

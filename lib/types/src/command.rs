@@ -208,6 +208,8 @@ pub enum Command {
         write: KvWrite,
         /// When the instance made the request, in milliseconds on its node's boot clock.
         requested_ms: u64,
+        /// How often the node had restarted the attempt, which identifies the calling process.
+        restarts: u32,
     },
     /// Ends sessions that were not renewed in time. Those that exceed the entry's budget are left as they are.
     ExpireSessions(Vec<(JobHandle, SessionId)>),
@@ -397,7 +399,7 @@ canonical!(enum Command {
     241: DecideServices(decisions),
     242: RecordHealth(report),
     243: CordonNode { 1: node },
-    300: WriteKv { 1: attempt, 2: write, 3: requested_ms },
+    300: WriteKv { 1: attempt, 2: write, 3: requested_ms, 4: restarts },
     301: ExpireSessions(sessions),
     360: StartBackups,
     361: RecordBackup(as_of),

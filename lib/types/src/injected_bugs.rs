@@ -16,6 +16,8 @@ pub enum Bug {
     BudgetOffByOne,
     /// A lock is granted although another session holds it.
     LockWithoutCompare,
+    /// The sessions of a crashed process pass to the one that its node starts in its place.
+    InheritedSessions,
     /// An attempt that is abandoned on a lost node loses its sessions, although it may still be running.
     UnlockOnAbandon,
     /// The fence of a service's leader mistakes the session's lifetime for its TTL, and so kills the leader too late.

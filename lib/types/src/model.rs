@@ -62,8 +62,8 @@ pub use run::{
 };
 pub use semaphore::Semaphore;
 pub use service::{
-    AttemptHealth, HealthStatus, Leadership, Release, ReplaceCause, Rollout, RolloutFailure, RolloutState,
-    Service, ServiceInstance,
+    AttemptHealth, Crashes, HealthStatus, Leadership, ProcessExit, Release, ReplaceCause, Rollout,
+    RolloutFailure, RolloutState, Service, ServiceInstance, TaskCrashes,
 };
 pub use step::{MISSING_ON_MAX, Step, StepState, StepTimes};
 pub use task::{

@@ -100,7 +100,7 @@ pub fn from_rejection(rejection: &Rejection) -> ErrorDetail {
         Rejection::NodeRemoved(_) => ErrorCode::NodeClosed,
         Rejection::DoesNotFit(_) => ErrorCode::DoesNotFit,
         Rejection::OverLimit { .. } => ErrorCode::OverLimit,
-        Rejection::NotReady | Rejection::LocksSuspended => ErrorCode::NotReady,
+        Rejection::NotReady | Rejection::LocksSuspended | Rejection::NotCurrentProcess => ErrorCode::NotReady,
         Rejection::RunNotFinished(_)
         | Rejection::NothingFailed(_)
         | Rejection::FilesUnavailable { .. }

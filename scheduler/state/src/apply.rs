@@ -152,8 +152,8 @@ fn dispatch(cx: &mut Change<'_>, command: Command) -> Result<Reply, Rejection> {
         }
         Command::DecideServices(decisions) => Ok(services::decide_services(cx, decisions)),
         Command::RecordHealth(report) => services::record_health(cx, report),
-        Command::WriteKv { attempt, write, requested_ms } => {
-            services::write_kv(cx, attempt, write, requested_ms)
+        Command::WriteKv { attempt, write, requested_ms, restarts } => {
+            services::write_kv(cx, attempt, write, requested_ms, restarts)
         }
         Command::ExpireSessions(sessions) => Ok(services::expire_sessions(cx, &sessions)),
         Command::RaiseLevel(level) => Ok(cluster::raise_level(cx, level)),

@@ -35,11 +35,11 @@ pub(crate) use crate::lineage::{
 pub(crate) use crate::notifications::{arm_deadline, arm_missed_run_deadline, disarm_deadline, notify};
 pub(crate) use crate::recovery::update_recovered;
 pub(crate) use crate::services::{
-    apply_restart_policy, begin_rollout, check_cancellable, check_same_kind, check_services_fit,
-    close_service_attempt, discovery, draining_predecessor, end_sessions_of, hand_over_capacity,
-    is_singleton, keep_capacity, mark_ready_if_unchecked, names_of_run, not_runnable, open_service_attempt,
-    pin_service_image, release_service_data, restart_hold, run_services, service_failure, service_pin,
-    service_rival, sync_services_later, update_leader, use_kept_capacity, watch_service,
+    begin_rollout, check_cancellable, check_same_kind, check_services_fit, close_service_attempt,
+    delete_crashes, discovery, draining_predecessor, end_sessions_of, hand_over_capacity, is_singleton,
+    keep_capacity, mark_ready_if_unchecked, names_of_run, not_runnable, open_service_attempt,
+    pin_service_image, release_service_data, reschedule_service, restart_hold, run_services, service_failure,
+    service_pin, service_rival, sync_services_later, update_leader, use_kept_capacity, watch_service,
 };
 pub(crate) use crate::triggers::{
     ScheduledDates, begin_schedule, check_not_poller, end_schedule, forget_join, has_fired, joined_run_id,

@@ -16,6 +16,7 @@ pub mod kv;
 mod placement;
 mod reconcile;
 mod replacement;
+mod restarts;
 mod rollout;
 pub mod run_scoped;
 mod survey;
@@ -29,13 +30,12 @@ use std::sync::Arc;
 
 use berth_types::command::reply::Rejection;
 use berth_types::encoding::hash;
-use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle};
+use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle, TaskHandle};
 use berth_types::job_spec::{JobSpec, Leader, Replicas, TaskSpec};
 use berth_types::model::{
-    NodeState, Release, ReplaceCause, RolloutState, Run, RunState, Service, ServiceInstance, Task, TaskState,
-    Timer,
+    NodeState, Release, ReplaceCause, RolloutState, Run, RunState, Service, ServiceInstance, Task, Timer,
 };
-use berth_types::time::{Millis, Timestamp};
+use berth_types::time::Timestamp;
 
 use self::kv::lock_holder;
 use self::survey::Survey;
@@ -45,8 +45,8 @@ use crate::{State, runs};
 pub(crate) use self::control::{check_cancellable, control_service, decide_services};
 pub(crate) use self::discovery::{check_leader_lock, check_names, discovery, names_of_run};
 pub(crate) use self::health::{
-    apply_restart_policy, check_health_deadline, close_service_attempt, mark_ready_if_unchecked,
-    open_service_attempt, record_health, restart_hold,
+    check_health_deadline, close_service_attempt, mark_ready_if_unchecked, open_service_attempt,
+    record_health, restart_hold,
 };
 pub(crate) use self::images::{pin_service_image, service_pin};
 pub(crate) use self::invariants::{check_services, disruptions_stay_within_budget};
@@ -57,6 +57,7 @@ pub(crate) use self::reconcile::{
     adopt_instance, discard_instance_volumes, end_instance, may_adopt_run, reconcile_later,
     reconcile_service, remove_service, update_leader, wake_node_dependent_services, wake_services,
 };
+pub(crate) use self::restarts::{delete_crashes, reschedule_service};
 pub(crate) use self::rollout::begin_rollout;
 pub(crate) use self::run_scoped::lifecycle::{
     check_stall, sync_services, sync_services_later, watch_service,
@@ -68,8 +69,8 @@ pub(crate) use self::tables::{OwnIndexes, OwnTables};
 pub const CRASH_LOOP: u32 = 5;
 /// After this many consecutive crashes, an instance is stalled, and fails its update.
 const CRASHES_MAX: u32 = 3;
-/// An attempt that is ready for this long resets its task's crash count.
-const BACKOFF_RESET: Millis = Millis::from_secs(60);
+/// After this many consecutive crashes, an instance tries another node. One more would fail its update.
+pub const CRASHES_PER_NODE: u32 = 2;
 
 /// A summary of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -203,9 +204,8 @@ impl Phase {
     }
 }
 
-/// Returns the number of consecutive crashes of a service task, not counting its live attempt.
-pub fn crashes(task: &Task) -> u32 {
-    (task.attempts - task.uncounted).saturating_sub((task.state == TaskState::Live).into())
+fn is_run_scoped(state: &State, task: TaskHandle) -> bool {
+    state.run(state.step(state.task(task).step).run).cause.instance_index().is_none()
 }
 
 /// Returns true if only the disconnect timeout keeps an instance from running twice. A volume or `per_node` ties it
@@ -394,7 +394,11 @@ pub(crate) fn draining_predecessor<'a>(state: &'a State, run: &Run) -> Option<&'
 
 /// Returns when a live attempt that stays unready reaches its `start_timeout` or `replace_after`.
 fn health_deadline(state: &State, attempt: AttemptHandle) -> Option<Timestamp> {
-    let health = state.tables.health().get(&attempt).filter(|health| !health.status.ready)?;
+    let health = state.tables.health().get(&attempt)?;
+    if health.status.ready || health.status.is_in_backoff() {
+        return None;
+    }
+
     let policy = &state.task_spec(state.step_of_attempt(attempt)).service.as_ref()?.health;
     Some(
         observed_since(state, health.since)

@@ -118,4 +118,6 @@ counts! {
     lock_calls,
     /// Holders of a leader lock that were killed because they had not renewed their session.
     fenced_leaders,
+    /// Processes of services that their nodes started after a crash.
+    restarts_in_place,
 }

@@ -357,6 +357,7 @@ impl Simulation {
                 ready: random.chance(500),
                 over_memory: random.chance(200),
                 message: String::new(),
+                crashes: None,
             };
             let generation = agent.generation;
             let input = supervisor::Input::Health(random.pick(&attempts), status);

@@ -1,18 +1,19 @@
 //! An application whose instances compete for their service's leader lock, and the nodes that fence them.
 //!
-//! Instances reach the servers without their agents, and sometimes freeze. Two things are checked: a running instance
-//! that believes it leads holds the lock, and the history of all calls is linearizable. The production
+//! Instances reach the servers without their agents, and sometimes freeze or crash. A running instance that believes it
+//! leads holds the lock, no process inherits a lock or follows a fenced one, and the history of all calls is linearizable. The production
 //! [`berth_agent::locks::leader_fence`] decides which replies an instance may believe, and when it is killed.
 
 mod proxy;
 mod server;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_agent::locks::leader_fence::Deadline;
 use berth_linearizability::{Action, Key, Operation, Outcome};
 use berth_types::id::{AttemptHandle, JobHandle, SessionId};
 use berth_types::kv::session_lifetime;
+use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
 use crate::runtime::events::{Event, Generation};
@@ -33,6 +34,7 @@ pub(crate) struct Locks {
     sessions: BTreeMap<(JobHandle, SessionId), Session>,
     /// The calls that wait for a ReadIndex round, by their IDs, each with the term in which it arrived.
     confirming: BTreeMap<u64, (Call, u64)>,
+    fenced: BTreeSet<AttemptHandle>,
     calls: u64,
     histories: BTreeMap<JobHandle, Vec<Operation>>,
 }
@@ -40,6 +42,7 @@ pub(crate) struct Locks {
 /// A running process.
 #[derive(Debug)]
 struct Instance {
+    restarts: u32,
     agent: usize,
     job: JobHandle,
     server: u64,
@@ -58,6 +61,8 @@ struct Instance {
 /// The span in which a session may end.
 #[derive(Debug)]
 struct Session {
+    /// Identifies the process that has created it.
+    restarts: u32,
     safe_until: u64,
     gone_by: Option<u64>,
 }
@@ -68,6 +73,7 @@ pub(crate) struct Call {
     id: u64,
     agent: usize,
     attempt: AttemptHandle,
+    restarts: u32,
     job: JobHandle,
     server: u64,
     sent: u64,
@@ -131,6 +137,7 @@ impl Locks {
             instances: BTreeMap::new(),
             sessions: BTreeMap::new(),
             confirming: BTreeMap::new(),
+            fenced: BTreeSet::new(),
             calls: 0,
             histories: BTreeMap::new(),
         }
@@ -153,8 +160,8 @@ impl Locks {
             (Some(_), _) => Request::Read,
         };
         self.calls += 1;
-        let Instance { agent, job, server, .. } = *instance;
-        let call = Call { id: self.calls, agent, attempt, job, server, sent: now, request };
+        let Instance { restarts, agent, job, server, .. } = *instance;
+        let call = Call { id: self.calls, agent, attempt, restarts, job, server, sent: now, request };
         instance.pending = Some(call);
         match request {
             Request::Release(_) => instance.leads = false,
@@ -183,7 +190,8 @@ impl Locks {
         {
             (instance.session, instance.renewed) = (Some(id), call.sent);
             let safe_until = call.sent + session_lifetime(TTL).0;
-            self.sessions.insert((call.job, id), Session { safe_until, gone_by: None });
+            self.sessions
+                .insert((call.job, id), Session { restarts: call.restarts, safe_until, gone_by: None });
         }
         let action = match (call.request, response) {
             (Request::Acquire(id), Response::Written(outcome)) => {
@@ -232,10 +240,19 @@ impl Simulation {
             LockEvent::Response { call, response, holder } => {
                 self.counts.lock_calls += u64::from(!matches!(response, Response::Unavailable));
                 self.history.lock().log_event(|| format!("{call:?}: {response:?}"));
-                if self.agents[call.agent].world.running().contains(&call.attempt) {
+                if self.agents[call.agent].world.process(call.attempt) == Some(call.restarts) {
+                    self.check_not_inherited(call, response, holder);
                     self.on_lock_response(call, response, holder);
                 }
             }
+        }
+    }
+
+    fn check_not_inherited(&self, call: Call, response: Response, holder: Option<SessionId>) {
+        let session = holder.and_then(|id| self.locks.sessions.get(&(call.job, id)));
+        let is_answered = !matches!(response, Response::Unavailable | Response::Written(Outcome::Unknown));
+        if is_answered && session.is_some_and(|session| session.restarts != call.restarts) {
+            self.history.lock().record_violation(format!("a process has inherited the lock: {call:?}"));
         }
     }
 
@@ -269,6 +286,7 @@ impl Simulation {
             for attempt in host.world.running() {
                 let Some(job) = state.service_of_attempt(attempt).filter(has_leader) else { continue };
                 self.locks.instances.entry(attempt).or_insert(Instance {
+                    restarts: host.world.process(attempt).unwrap_or_default(),
                     agent,
                     job,
                     server: 1,
@@ -286,14 +304,24 @@ impl Simulation {
 
     fn run_instance(&mut self, attempt: AttemptHandle) {
         let now = self.now;
-        let Instance { agent, fence, pending, .. } = self.locks.instances[&attempt];
-        if fence.is_some_and(|deadline| deadline.at_ms <= now) {
-            self.counts.fenced_leaders += 1;
-            self.agents[agent].world.advance(Timestamp(EPOCH + now));
-            self.agents[agent].world.stop(attempt);
+        let Instance { restarts, agent, fence, pending, leads, .. } = self.locks.instances[&attempt];
+        if self.locks.fenced.contains(&attempt) {
+            self.history.lock().record_violation(format!("{attempt:?} was restarted after it was fenced"));
+        }
+
+        let world = self.agents[agent].world.clone();
+        let is_fenced = fence.is_some_and(|deadline| deadline.at_ms <= now);
+        if is_fenced || (leads && !self.quiet && self.locks.random.chance(5)) {
+            world.advance(Timestamp(EPOCH + now));
+            if world.process(attempt) == Some(restarts) {
+                self.counts.fenced_leaders += u64::from(is_fenced);
+                self.locks.fenced.extend(is_fenced.then_some(attempt));
+                world.kill(attempt, if is_fenced { EndReason::Fenced } else { EndReason::OomKilled });
+            }
             self.on_work_ends(agent);
         }
-        let has_exited = !self.agents[agent].world.running().contains(&attempt);
+
+        let has_exited = world.process(attempt) != Some(restarts);
         if let Some(call) = pending.filter(|call| has_exited || now >= call.sent + TIMEOUT_MS) {
             self.on_lock_response(call, Response::Written(Outcome::Unknown), None);
         }

@@ -1,4 +1,4 @@
-//! What a proxy knows about a peer that it calls: whether it answers, and which of its tasks exist or are draining.
+//! What a proxy knows about a peer that it calls: whether it answers, and which of its tasks exist, drain or are unready.
 //!
 //! This comes from the peer itself, so it does not depend on the servers or on a current table. A late announcement
 //! only prolongs a drain, because the peer waits for its tunnels to close.
@@ -44,6 +44,7 @@ struct State {
     /// `None` until the first heartbeat.
     serving: Option<BTreeSet<AttemptId>>,
     draining: BTreeSet<AttemptId>,
+    unready: BTreeSet<AttemptId>,
     down_since: Option<Instant>,
     /// Counts the link's connections. Each may lead to a different process.
     generation: u64,
@@ -57,6 +58,10 @@ impl Link {
     pub(crate) fn is_available(&self, attempt: AttemptId) -> bool {
         let state = self.state.borrow();
         state.down_since.is_none() && !state.draining.contains(&attempt)
+    }
+
+    pub(crate) fn is_unready(&self, attempt: AttemptId) -> bool {
+        self.state.borrow().unready.contains(&attempt)
     }
 
     pub(crate) fn is_unreachable(&self) -> bool {
@@ -142,7 +147,7 @@ impl Monitor {
         let (mut stream, remote) =
             timeout(DOWN_AFTER, dial(&self.proxy, &self.node, Purpose::Link)).await??;
         loop {
-            let Heartbeat { serving, draining } =
+            let Heartbeat { serving, draining, unready } =
                 timeout(DOWN_AFTER, frame::read(&mut stream, REPLY_BYTES_MAX)).await??;
             remote.check(&self.proxy)?;
             // Subscribers wait only for failures, so a heartbeat does not wake them.
@@ -150,7 +155,7 @@ impl Monitor {
                 if state.down_since.is_some() {
                     tracing::info!(node = self.node, "a peer is reachable again");
                 }
-                *state = State { serving: Some(serving), draining, down_since: None, generation };
+                *state = State { serving: Some(serving), draining, unready, down_since: None, generation };
                 false
             });
         }

@@ -3,8 +3,8 @@
 use std::fs;
 use std::net::TcpListener;
 
-use berth_proxy::Config;
 use berth_proxy::Protocol::{Http, Tcp};
+use berth_proxy::{Config, Task, TaskHealth};
 
 use crate::harness::{Cluster, Load, Node, PUBLISHED, TENANT, wait_until};
 
@@ -43,6 +43,57 @@ fn requests_wait_for_the_first_instance_and_for_a_replacement() {
     assert_eq!(sent, received + last.requests());
     assert_eq!(sent, cluster.near.counters().requests_total + cluster.far.counters().requests_total);
     wait_until(|| cluster.near.counters().active == 0);
+}
+
+#[test]
+fn an_unready_instance_is_the_last_resort_whatever_the_table_says() {
+    let cluster = Cluster::start();
+    for node in [&cluster.near, &cluster.far] {
+        let task = node.add_task(TENANT);
+        let sick = node.serve_as(&task);
+        let healthy = cluster.near.serve();
+        cluster.route(Http, &[&sick.endpoint, &healthy.endpoint]);
+
+        let health = TaskHealth { is_ready: Some(false), was_ready: true };
+        node.client.add_task(Task { health, ..task.clone() }).unwrap();
+        // A restarted agent announces the task without a verdict.
+        node.client.add_task(task).unwrap();
+        let mut client = cluster.near.connect_published();
+        wait_until(|| {
+            let before = sick.requests();
+            for _ in 0..10 {
+                client.post("balanced");
+            }
+            sick.requests() == before
+        });
+
+        let before = sick.requests();
+        healthy.drain_and_stop();
+        client.post("last resort");
+        assert_eq!(sick.requests(), before + 1);
+    }
+}
+
+#[test]
+fn a_restarted_process_gets_no_traffic_that_was_meant_for_its_predecessor() {
+    let cluster = Cluster::start();
+    let task = Task { restarts: 1, health: TaskHealth::default(), ..cluster.far.add_task(TENANT) };
+    cluster.far.client.add_task(task.clone()).unwrap();
+    let app = cluster.far.serve_as(&task);
+    cluster.route(Tcp, &[&app.endpoint]);
+
+    let mut client = cluster.near.connect_published();
+    wait_until(|| cluster.near.counters().waiting == 1);
+    let health = TaskHealth { is_ready: Some(true), was_ready: true };
+    cluster.far.client.add_task(Task { health, ..task }).unwrap();
+    client.post("ready");
+
+    cluster.near.edit(|table| table.services[0].term = Some(1));
+    let mut client = cluster.near.connect_published();
+    wait_until(|| cluster.near.counters().waiting == 1);
+    cluster.near.edit(|table| table.services[0].leader_restarts = 1);
+    client.post("elected");
+    assert_eq!(app.requests(), 2);
 }
 
 #[test]

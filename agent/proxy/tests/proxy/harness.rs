@@ -108,6 +108,7 @@ impl Cluster {
             ready: ready.iter().copied().cloned().collect(),
             fallback: Vec::new(),
             term: None,
+            leader_restarts: 0,
         };
         let table = Table { peers: peers.into(), services: vec![service], instances: Vec::new() };
         self.far.client.set_table(table.clone()).unwrap();
@@ -195,6 +196,8 @@ impl Node {
             attempt: AttemptId(address.to_bits().into()),
             tenant: tenant.into(),
             run: 1,
+            restarts: 0,
+            health: berth_proxy::TaskHealth { is_ready: None, was_ready: true },
             address: Some(address),
             virtual_ip: Some(new_address()),
             ports: [("http".into(), PORT)].into(),
@@ -207,13 +210,20 @@ impl Node {
 
     /// Adds a task whose socket the test operates itself.
     pub(crate) fn listen(&self) -> (Endpoint, std::net::TcpListener) {
-        let task = self.add_task(TENANT);
+        self.listen_as(&self.add_task(TENANT))
+    }
+
+    fn listen_as(&self, task: &Task) -> (Endpoint, std::net::TcpListener) {
         let listener = std::net::TcpListener::bind((task.address.unwrap(), PORT)).unwrap();
         (Endpoint { attempt: task.attempt, node: self.config.node.clone() }, listener)
     }
 
     pub(crate) fn serve(&self) -> App {
-        let (endpoint, listener) = self.listen();
+        self.serve_as(&self.add_task(TENANT))
+    }
+
+    pub(crate) fn serve_as(&self, task: &Task) -> App {
+        let (endpoint, listener) = self.listen_as(task);
         listener.set_nonblocking(true).unwrap();
         let app = App { endpoint, client: self.client.clone(), requests: Arc::default(), runtime: runtime() };
         let requests = Arc::clone(&app.requests);

@@ -59,7 +59,7 @@ async fn send(server: FaultyServer, write: Write) -> (Result<KvWriteReply, Error
     let servers = connect(&[listener.local_addr().unwrap().to_string()]).await;
     let server = Arc::new(server);
     let router = Server::builder().add_service(LocksServer::from_arc(Arc::clone(&server)));
-    let request = KvWriteRequest { attempt: 1, write: Some(write), requested_ms: 7 };
+    let request = KvWriteRequest { attempt: 1, write: Some(write), requested_ms: 7, restarts: 0 };
     let connections = servers.connections_of("a");
     let result = tokio::select! {
         result = connections.write(request.clone()) => result,

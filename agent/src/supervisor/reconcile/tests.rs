@@ -154,7 +154,7 @@ fn timeout_counts_from_start() {
     launch.runtime.timeout = Some(Millis(100));
     let timed = Attempt {
         launch: Some(Box::new(launch)),
-        state: State { started: Some((Timestamp(0), BootTime(1_000))), stop: None },
+        state: State { started: Some((Timestamp(0), BootTime(1_000))), ..State::default() },
         ..running(1)
     };
     let mut attempts = Attempts::default();

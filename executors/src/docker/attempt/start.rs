@@ -30,6 +30,7 @@ use crate::docker::container::{self, init, mount_points, populate, volumes};
 use crate::docker::engine::phase::{Exit, Phase, parse_phase};
 use crate::docker::images::{self, Lookup};
 use crate::docker::monitor::PROBE_INTERVAL;
+use crate::docker::output_log::OutputLog;
 use crate::docker::{disconnect, engine, orphans};
 use crate::executor::{Event, Kind, exit, function};
 use crate::{networks, staging};
@@ -244,6 +245,9 @@ impl Attempt {
             Box::pin(self.fill_empty_volumes(&body, &summary, user)).await?;
         }
 
+        if self.launch.restarts > 0 {
+            OutputLog::resume(&self.launch.dir, config.log).begin_container();
+        }
         engine.create(&self.container, body).await?;
         self.start_created(endpoint).await
     }

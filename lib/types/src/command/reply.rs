@@ -176,6 +176,8 @@ pub enum Rejection {
          from before the restore have expired"
     )]
     LocksSuspended,
+    #[error("cannot use sessions or keys until the node has reported this instance's restart; retry")]
+    NotCurrentProcess,
 }
 
 canonical!(enum Rejection {
@@ -216,4 +218,5 @@ canonical!(enum Rejection {
     140: UnknownSemaphore(name),
     150: UnknownCalendar { 1: tenant, 2: name },
     300: LocksSuspended,
+    301: NotCurrentProcess,
 });

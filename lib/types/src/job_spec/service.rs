@@ -168,6 +168,9 @@ impl Default for Restart {
 }
 
 impl Restart {
+    /// Being ready for this long resets the number of consecutive crashes.
+    pub const RESET_AFTER: Millis = Millis::from_secs(60);
+
     /// Returns the delay after this many consecutive crashes. It is `initial` after the first, and then doubles.
     pub fn backoff(self, crashes: u32) -> Millis {
         Retry { initial: self.initial, max: self.max, ..Retry::default() }.backoff(crashes, 0)

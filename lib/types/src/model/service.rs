@@ -2,8 +2,11 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::encoding::canonical::canonical;
-use crate::id::{AttemptHandle, NodeHandle, RunId, SpecHandle};
+use crate::id::{AttemptHandle, NodeHandle, RunId, SpecHandle, TenantHandle};
+use crate::reason::EndReason;
 use crate::time::Timestamp;
 
 /// What a service has in addition to its [`super::Job`].
@@ -223,21 +226,106 @@ pub struct HealthStatus {
     pub over_memory: bool,
     /// Why the health check fails, in at most [`HealthStatus::MESSAGE_MAX`] bytes.
     pub message: String,
+    /// `None` until the first process of the attempt has exited.
+    pub crashes: Option<Crashes>,
 }
 
-canonical!(HealthStatus { 1: ready, 2: over_memory, 3: message });
+canonical!(HealthStatus { 1: ready, 2: over_memory, 3: message, 4: crashes });
 
 impl HealthStatus {
     pub const MESSAGE_MAX: usize = 256;
+
+    /// Returns how many processes of the attempt have exited, which also identifies the current or next one.
+    pub fn exits(&self) -> u32 {
+        self.crashes.map_or(0, |crashes| crashes.total)
+    }
+
+    pub fn is_in_backoff(&self) -> bool {
+        self.crashes.is_some_and(|crashes| crashes.in_backoff)
+    }
 }
+
+/// The exits of an attempt's processes, after each of which its node restarts it (ADR 177).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Crashes {
+    pub total: u32,
+    /// Those since a process was last ready for [`Restart::RESET_AFTER`](crate::job_spec::Restart::RESET_AFTER).
+    pub consecutive: u32,
+    pub last: ProcessExit,
+    /// Whether the attempt has no process, and waits for its restart.
+    pub in_backoff: bool,
+}
+
+canonical!(Crashes { 1: total, 2: consecutive, 3: last, 4: in_backoff });
+
+impl Crashes {
+    /// Returns the counts after one more exit.
+    pub fn after(earlier: Option<Crashes>, last: ProcessExit) -> Crashes {
+        Crashes {
+            total: earlier.map_or(1, |earlier| earlier.total.saturating_add(1)),
+            consecutive: earlier.map_or(1, |earlier| earlier.consecutive.saturating_add(1)),
+            last,
+            in_backoff: true,
+        }
+    }
+
+    pub fn restarts(self) -> u32 {
+        self.total.saturating_sub(self.in_backoff.into())
+    }
+}
+
+/// How a process has ended on its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProcessExit {
+    Code(i32),
+    Signal(i32),
+    OutOfMemory,
+}
+
+canonical!(enum ProcessExit { 1: Code(code), 2: Signal(signal), 3: OutOfMemory });
+
+impl ProcessExit {
+    /// Returns `None` if the process never ran, or if Berth has ended it.
+    pub fn of(reason: &EndReason) -> Option<ProcessExit> {
+        match *reason {
+            EndReason::Succeeded | EndReason::PostconditionFailed(_) => Some(ProcessExit::Code(0)),
+            EndReason::FailedExit(code) => Some(ProcessExit::Code(code)),
+            EndReason::FailedSignal(signal) => Some(ProcessExit::Signal(signal)),
+            EndReason::OomKilled => Some(ProcessExit::OutOfMemory),
+            _ => None,
+        }
+    }
+
+    pub fn reason(self) -> EndReason {
+        match self {
+            ProcessExit::Code(0) => EndReason::Succeeded,
+            ProcessExit::Code(code) => EndReason::FailedExit(code),
+            ProcessExit::Signal(signal) => EndReason::FailedSignal(signal),
+            ProcessExit::OutOfMemory => EndReason::OomKilled,
+        }
+    }
+}
+
+/// The sum of the [`Crashes`] of a service task's attempts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TaskCrashes {
+    /// The tenant that is charged for this record.
+    pub tenant: TenantHandle,
+    pub restarts: u32,
+    pub consecutive: u32,
+    pub last_attempt: AttemptHandle,
+    pub last_reason: EndReason,
+}
+
+canonical!(TaskCrashes { 1: tenant, 2: restarts, 3: consecutive, 4: last_attempt, 5: last_reason });
 
 /// The health of a live attempt of a service task. It is not part of [`super::Attempt`], which must stay small.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttemptHealth {
     pub status: HealthStatus,
-    /// When `status.ready` last changed, or else when the attempt was placed.
+    /// When `status.ready` last changed, or else when the attempt last crashed, restarted or was placed.
     pub since: Timestamp,
-    /// Whether the attempt has ever been ready.
+    /// Whether the attempt's current process has ever been ready.
     pub was_ready: bool,
 }
 

@@ -26,9 +26,6 @@ use node_set::{NodeSet, Slot};
 use permits::FreePermits;
 use spread::Spreader;
 
-/// After this many consecutive crashes, an instance tries another node. One more would fail its update.
-const CRASHES_PER_NODE: u32 = 2;
-
 /// The cluster as it would be after the decisions made so far in this pass.
 pub(super) struct ClusterModel<'a> {
     pub(super) state: &'a State,
@@ -216,11 +213,9 @@ impl<'a> ClusterModel<'a> {
     /// Chooses the node for a task that keeps capacity on `own`. It leaves a cordoned node if another has room. So does an
     /// instance that keeps crashing, because its node may be the cause.
     fn node_for_restart(&mut self, pending: &mut PendingStep<'_>, own: Slot) -> Option<Slot> {
-        let task =
-            pending.group.service.and_then(|_| self.state.tables().tasks().get(pending.step.first_task));
-        if !self.hosts.is_schedulable(own)
-            || task.is_some_and(|task| services::crashes(task) >= CRASHES_PER_NODE)
-        {
+        let keeps_crashing = pending.group.service.is_some()
+            && self.state.crashes(pending.step.first_task) >= services::CRASHES_PER_NODE;
+        if !self.hosts.is_schedulable(own) || keeps_crashing {
             let mut others = self.eligible(pending);
             others.set(own, false);
             if let Some(other) = self.choose(pending, others) {

@@ -41,11 +41,16 @@ impl Locks for Api {
     ) -> Result<Response<agent::KvWriteReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let attempt = AttemptHandle(request.attempt);
-        let (_, job) = open_key_space(&admitted, attempt).await?;
+        let (_, job) = open_key_space(&admitted, attempt, request.restarts).await?;
         let write = parse_write(request.write.ok_or_else(|| invalid("write", "the write is missing"))?);
         // An oversized write must not enter the log.
         check_write(&write).map_err(rejected)?;
-        let command = Command::WriteKv { attempt, write, requested_ms: request.requested_ms };
+        let command = Command::WriteKv {
+            attempt,
+            write,
+            requested_ms: request.requested_ms,
+            restarts: request.restarts,
+        };
         let (outcome, session) = match admitted.write(None, command).await?.1 {
             Reply::Kv(KvOutcome::Applied) => (agent::KvOutcome::Applied, 0),
             Reply::Kv(KvOutcome::SessionCreated(id)) => (agent::KvOutcome::Applied, id.0),
@@ -70,12 +75,12 @@ impl Locks for Api {
         if request.index > 0 && request.wait_ms > 0 {
             tokio::select! {
                 changed = wait_for_change(&admitted, &request) => changed?,
-                error = wait_until_cut_off(&admitted, attempt) => return Err(error),
+                error = wait_until_cut_off(&admitted, attempt, request.restarts) => return Err(error),
                 () = sleep(Duration::from_millis(request.wait_ms)) => {}
                 () = admitted.server.tasks.stopping() => return Err(stopping()),
             }
         }
-        let (view, job) = open_key_space(&admitted, attempt).await?;
+        let (view, job) = open_key_space(&admitted, attempt, request.restarts).await?;
         let listing = list(&view.state, job, &request)?;
         log.admit_kv(&view.state, job, KvCall::Read, listing.bytes()).map_err(|error| failed(&error))?;
         Ok(Response::new(agent::KvReadReply {
@@ -90,7 +95,7 @@ impl Locks for Api {
         request: Request<agent::RenewSessionRequest>,
     ) -> Result<Response<agent::RenewSessionReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let (view, job) = open_key_space(&admitted, AttemptHandle(request.attempt)).await?;
+        let (view, job) = open_key_space(&admitted, AttemptHandle(request.attempt), request.restarts).await?;
         admitted.server.log.admit_kv(&view.state, job, KvCall::Renewal, 0).map_err(|error| failed(&error))?;
         admitted.server.renewals.renew(request).await.map(Response::new).map_err(|error| failed(&error))
     }
@@ -100,6 +105,7 @@ impl Locks for Api {
 async fn open_key_space(
     admitted: &Authorized<'_>,
     attempt: AttemptHandle,
+    restarts: u32,
 ) -> Result<(Arc<View>, JobHandle), Status> {
     let log = &admitted.server.log;
     // A blocking read outlasts the deadlines of its request.
@@ -110,14 +116,14 @@ async fn open_key_space(
         return Err(rejected(Rejection::LocksSuspended));
     }
     own_attempt(admitted, state, attempt)?;
-    let job = state.key_space_of(attempt, log.clocks().cluster_time(state)).map_err(rejected)?;
+    let job = state.key_space_of(attempt, restarts, log.clocks().cluster_time(state)).map_err(rejected)?;
     Ok((view, job))
 }
 
 /// Waits until the index of a read's result exceeds that of the request. It holds no view while it waits.
 async fn wait_for_change(admitted: &Authorized<'_>, request: &agent::KvReadRequest) -> Result<(), Status> {
     let mut views = admitted.server.log.views();
-    let job = open_key_space(admitted, AttemptHandle(request.attempt)).await?.1;
+    let job = open_key_space(admitted, AttemptHandle(request.attempt), request.restarts).await?.1;
     let mut seen = None;
     let mut has_changed = |state: &State| -> Result<bool, Status> {
         let modified = state.tables().key_space(job).modified;
@@ -139,10 +145,10 @@ async fn wait_for_change(admitted: &Authorized<'_>, request: &agent::KvReadReque
 }
 
 /// Returns an error once this server cannot reach a leader, or the attempt has finished.
-async fn wait_until_cut_off(admitted: &Authorized<'_>, attempt: AttemptHandle) -> Status {
+async fn wait_until_cut_off(admitted: &Authorized<'_>, attempt: AttemptHandle, restarts: u32) -> Status {
     loop {
         sleep(CONFIRM_INTERVAL).await;
-        if let Err(error) = open_key_space(admitted, attempt).await {
+        if let Err(error) = open_key_space(admitted, attempt, restarts).await {
             return error;
         }
     }

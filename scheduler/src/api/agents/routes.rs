@@ -209,6 +209,7 @@ fn render_route(state: &State, route: &discovery::Route<'_>) -> Route {
             replicas_ip: leader.replicas_ip.address().to_bits(),
             holder: leader.leadership.holder.map(|attempt| attempt.0),
             term: leader.leadership.since.0,
+            holder_restarts: leader.holder_restarts,
         }),
     }
 }

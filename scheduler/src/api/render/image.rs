@@ -51,6 +51,9 @@ pub(super) fn has_failed_restricted(state: &State, attempt: AttemptHandle) -> bo
         return false;
     }
 
+    if matches!(state.last_crash(attempt), Some(EndReason::FailedExit(_) | EndReason::FailedSignal(_))) {
+        return true;
+    }
     let AttemptState::Ended { reason, .. } = &state.attempt(attempt).state else { return false };
     matches!(
         reason,

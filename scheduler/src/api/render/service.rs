@@ -404,7 +404,7 @@ fn instance(state: &State, handle: RunHandle) -> v1::ServiceInstanceView {
         created_ms: run.created.0,
         node: attempts().next().map(|latest| node_name(state, latest.node)).unwrap_or_default(),
         attempt: attempts().find(|attempt| attempt.started.is_some()).map(|attempt| attempt.number),
-        restarts: attempts().next().map_or(0, |latest| latest.number.saturating_sub(1)),
+        restarts: attempts().next().map_or(0, |latest| state.restarts(latest.task)),
         last_failure: last_failure(state, handle),
         ..Default::default()
     }

@@ -61,13 +61,18 @@ impl Renewals {
         &self,
         request: RenewSessionRequest,
     ) -> Result<RenewSessionReply, ErrorDetail> {
-        let renewal = self.confirm_and_record(AttemptHandle(request.attempt), SessionId(request.session));
+        let renewal = self.confirm_and_record(
+            AttemptHandle(request.attempt),
+            request.restarts,
+            SessionId(request.session),
+        );
         timeout(TIMEOUT, renewal).await.map_err(|_| no_leader())?
     }
 
     async fn confirm_and_record(
         &self,
         attempt: AttemptHandle,
+        restarts: u32,
         id: SessionId,
     ) -> Result<RenewSessionReply, ErrorDetail> {
         let term = self.log.node().status().borrow().leader_ready_term.ok_or_else(no_leader)?;
@@ -76,7 +81,7 @@ impl Renewals {
         if self.log.node().status().borrow().leader_ready_term != Some(term) {
             return Err(no_leader());
         }
-        let job = state.key_space_of(attempt, self.log.clocks().cluster_time(state));
+        let job = state.key_space_of(attempt, restarts, self.log.clocks().cluster_time(state));
         let job = job.map_err(|rejection| from_rejection(&rejection))?;
         let leader = Some(leader_lock(state, job, attempt));
         let Some(session) = state.own_session(job, attempt, id) else {

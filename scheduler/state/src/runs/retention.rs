@@ -19,7 +19,7 @@ use super::run::spend_on_steps;
 use super::specs::release_spec;
 use super::tables;
 use crate::store::{Change, EVICTIONS_PER_INSERT};
-use crate::{State, cluster, store};
+use crate::{State, cluster, hooks, store};
 
 /// Minimum time to keep a finished run's steps, tasks and attempts, even if finished runs exceed their memory
 /// limit.
@@ -133,6 +133,7 @@ fn remove_step(cx: &mut Change<'_>, run: RunHandle, handle: StepHandle) -> bool 
             attempt = delete_attempt(cx, handle);
         }
         tables::outputs::remove(cx.state, &task);
+        hooks::delete_crashes(cx, task);
         tables::control_attempts::remove(cx.state, &task);
         tables::steps::update(cx.state, handle, |step| step.opened = last);
     }

@@ -400,7 +400,7 @@ pub(super) fn apply_retry_policy(cx: &mut Change<'_>, handle: TaskHandle, reason
         task.attempts - task.uncounted
     };
     if let Some(service) = &spec.service {
-        return hooks::apply_restart_policy(cx, handle, service.restart, reason);
+        return hooks::reschedule_service(cx, handle, service.restart, reason);
     }
     let retry = &spec.retry;
     if counted < retry.max_attempts && retry.includes(&reason) {

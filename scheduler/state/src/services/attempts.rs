@@ -15,20 +15,26 @@ impl State {
         std::iter::successors(latest, move |(_, attempt)| retained(attempt.previous.get()?))
     }
 
-    /// Returns the last attempt of an instance that ended or is stopping without having been cancelled, and its result.
+    /// Returns the last attempt of an instance that crashed, or that ended or is stopping without having been cancelled, and its result.
     pub fn last_instance_failure(&self, run: RunHandle) -> Option<(AttemptHandle, &EndReason)> {
         self.instance_attempts(run).find_map(|(handle, attempt)| match &attempt.state {
-            AttemptState::Ended { reason, .. } | AttemptState::Stopping(reason) => {
-                (!matches!(reason, EndReason::Cancelled(_))).then_some((handle, reason))
+            AttemptState::Ended { reason, .. } | AttemptState::Stopping(reason)
+                if !matches!(reason, EndReason::Cancelled(_)) =>
+            {
+                Some((handle, reason))
             }
-            AttemptState::Starting | AttemptState::Running => None,
+            _ => Some((handle, self.last_crash(handle)?)),
         })
     }
 }
 
-/// Returns how the last finished attempt of an instance ended.
+/// Returns how the last finished process of an instance ended.
 pub(super) fn last_exit(state: &State, run: RunHandle) -> Option<&EndReason> {
-    state.instance_attempts(run).find_map(|(_, attempt)| {
-        if let AttemptState::Ended { reason, .. } = &attempt.state { Some(reason) } else { None }
+    state.instance_attempts(run).find_map(|(handle, attempt)| {
+        if let AttemptState::Ended { reason, .. } = &attempt.state {
+            Some(reason)
+        } else {
+            state.last_crash(handle)
+        }
     })
 }

@@ -52,6 +52,8 @@ pub struct Route<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaderRoute {
     pub leadership: Leadership,
+    /// Identifies the process of the attempt that holds the lock.
+    pub holder_restarts: u32,
     pub leader_ip: VirtualIp,
     pub replicas_ip: VirtualIp,
 }
@@ -64,7 +66,8 @@ pub struct Target {
     /// Set if the name of this index leads to the attempt. An instance keeps it until it is stopped or lost.
     pub index: Option<u32>,
     pub ready: bool,
-    /// Whether the attempt was ready earlier, and is not being stopped.
+    /// Whether the attempt has started, is not ready, and is not being stopped. Its node refuses traffic until its
+    /// process has passed a check, which the servers may be unable to announce.
     pub fallback: bool,
 }
 
@@ -123,8 +126,10 @@ fn service_route<'a>(
 
 fn leader_route(state: &State, job: JobHandle, blocks: &[u16]) -> Option<LeaderRoute> {
     leader_spec(state, job)?;
+    let leadership = state.service(job)?.leadership;
     Some(LeaderRoute {
-        leadership: state.service(job)?.leadership,
+        leadership,
+        holder_restarts: leadership.holder.map_or(0, |attempt| state.exits(attempt)),
         leader_ip: block_address(blocks, LEADER)?,
         replicas_ip: block_address(blocks, REPLICAS)?,
     })
@@ -166,13 +171,15 @@ fn route_targets(state: &State, mut attempts: Vec<(u32, AttemptHandle)>) -> Vec<
     let mut previous = None;
     let target = |(index, attempt): (u32, AttemptHandle)| {
         let ready = state.is_ready(attempt);
-        let was_ready = state.tables.health().get(&attempt).is_some_and(|health| health.was_ready);
+        let health = state.tables.health().get(&attempt);
+        let has_started =
+            health.is_some_and(|health| health.was_ready || state.attempt(attempt).started.is_some());
         Target {
             attempt,
             node: state.attempt(attempt).node,
             index: (previous.replace(index) != Some(index)).then_some(index),
             ready,
-            fallback: was_ready && !ready && !is_stopping(attempt),
+            fallback: has_started && !ready && !is_stopping(attempt),
         }
     };
     attempts.into_iter().map(target).collect()

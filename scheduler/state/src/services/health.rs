@@ -1,16 +1,17 @@
-//! The attempts of service tasks, both instances and run-scoped: their health, restarts and retention.
+//! The attempts of service tasks, both instances and run-scoped: their health and retention.
 
 use berth_types::command::HealthReport;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{AttemptHandle, TaskHandle};
 use berth_types::job_spec::{HealthCheck, Restart};
-use berth_types::model::{AttemptHealth, HealthStatus, NodeState, TaskState, Timer};
+use berth_types::model::{AttemptHealth, HealthStatus, NodeState, Timer};
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
+use super::restarts::{discount_final_crash, forget_crashes, limit_restarts, record_crashes};
 use super::run_scoped::lifecycle::sync_services_later;
-use super::{BACKOFF_RESET, CRASH_LOOP, health_deadline, slot_of, tables};
+use super::{health_deadline, is_run_scoped, slot_of, tables};
 use crate::runs;
 use crate::store::Change;
 
@@ -54,6 +55,7 @@ pub(crate) fn open_service_attempt(cx: &mut Change<'_>, attempt: AttemptHandle) 
 pub(crate) fn close_service_attempt(cx: &mut Change<'_>, attempt: AttemptHandle) {
     if cx.state.tables.health().get(&attempt).is_some() {
         end_health_period(cx, attempt);
+        discount_final_crash(cx, attempt);
         tables::health::remove(cx.state, &attempt);
     }
 }
@@ -62,7 +64,9 @@ pub(crate) fn close_service_attempt(cx: &mut Change<'_>, attempt: AttemptHandle)
 pub(crate) fn mark_ready_if_unchecked(cx: &mut Change<'_>, attempt: AttemptHandle) {
     let Some(health) = cx.state.tables.health().get(&attempt) else { return };
     let service = cx.state.task_spec(cx.state.step_of_attempt(attempt)).service.as_ref();
-    if service.is_some_and(|service| service.health.check == HealthCheck::Running) {
+    let is_unchecked = service.is_some_and(|service| service.health.check == HealthCheck::Running);
+    // The report of a crash can overtake that of the start.
+    if is_unchecked && health.status.crashes.is_none() {
         set_health(cx, attempt, HealthStatus { ready: true, ..health.status.clone() });
     }
 }
@@ -73,11 +77,28 @@ fn set_health(cx: &mut Change<'_>, attempt: AttemptHandle, mut status: HealthSta
     let Some(before) = cx.state.tables.health().get(&attempt).filter(|health| health.status != status) else {
         return;
     };
-    let since = if before.status.ready == status.ready { before.since } else { cx.now };
-    let health = AttemptHealth { since, was_ready: before.was_ready || status.ready, status };
+    // A delayed report must not give an earlier process its access to locks back.
+    if status.exits() < before.status.exits() {
+        return;
+    }
+
+    let HealthStatus { ready, crashes, .. } = status;
+    let earlier_crashes = before.status.crashes;
+    let is_same_process =
+        status.exits() == before.status.exits() && status.is_in_backoff() == before.status.is_in_backoff();
+    let since = if is_same_process && before.status.ready == ready { before.since } else { cx.now };
+    let health = AttemptHealth { since, was_ready: ready || (is_same_process && before.was_ready), status };
     end_health_period(cx, attempt);
     tables::health::insert(cx.state, attempt, health);
     arm_health_deadline(cx, attempt);
+
+    if let Some(crashes) = crashes {
+        record_crashes(cx, attempt, earlier_crashes, crashes);
+        if !ready {
+            limit_restarts(cx, attempt, crashes);
+        }
+    }
+
     sync_services_later(cx, cx.state.step_of_attempt(attempt).run);
     cx.emit(StateEvent::HealthChanged { attempt, node: cx.state.attempt(attempt).node });
 }
@@ -91,17 +112,17 @@ fn end_health_period(cx: &mut Change<'_>, attempt: AttemptHandle) {
         .tables
         .health()
         .get(&attempt)
-        .is_some_and(|health| health.since + BACKOFF_RESET <= cx.now)
+        .is_some_and(|health| health.status.ready && health.since + Restart::RESET_AFTER <= cx.now)
     {
         let task = cx.state.attempt(attempt).task;
-        runs::forget_crashes(cx, task);
+        forget_crashes(cx, task);
     }
 }
 
 /// Arms the deadline of a run-scoped service's attempt. An instance is replaced within the budget instead.
 fn arm_health_deadline(cx: &mut Change<'_>, attempt: AttemptHandle) {
-    if let Some(at) =
-        health_deadline(cx.state, attempt).filter(|_| is_run_scoped(cx, cx.state.attempt(attempt).task))
+    if is_run_scoped(cx.state, cx.state.attempt(attempt).task)
+        && let Some(at) = health_deadline(cx.state, attempt)
     {
         cx.arm(at, Timer::Health(attempt));
     }
@@ -116,31 +137,9 @@ pub(crate) fn check_health_deadline(cx: &mut Change<'_>, attempt: AttemptHandle)
     }
 }
 
-/// Returns the next state of a service task that has exited. Only a run-scoped service ever gives up.
-pub(crate) fn apply_restart_policy(
-    cx: &Change<'_>,
-    handle: TaskHandle,
-    policy: Restart,
-    reason: EndReason,
-) -> TaskState {
-    let task = cx.state.task(handle);
-    let crashes = task.attempts - task.uncounted;
-    if crashes < CRASH_LOOP || !is_run_scoped(cx, handle) {
-        TaskState::Backoff { until: cx.now + policy.backoff(crashes) }
-    } else if reason.is_success() {
-        TaskState::Ended(EndReason::PostconditionFailed("the service keeps exiting with code 0".into()))
-    } else {
-        TaskState::Ended(reason)
-    }
-}
-
 /// Returns the end of a task's next backoff, if a restart would run a backup's spec on a newer version's volume.
 pub(crate) fn restart_hold(cx: &Change<'_>, task: TaskHandle) -> Option<Timestamp> {
     let step = cx.state.step(cx.state.task(task).step);
     let instance = cx.state.tables.service_instances().get(&(slot_of(cx.state.run(step.run))?, step.run))?;
     (instance.unknown_spec && cx.state.task_spec(step).writes_volume()).then(|| cx.now + HOLD)
-}
-
-fn is_run_scoped(cx: &Change<'_>, task: TaskHandle) -> bool {
-    cx.state.run(cx.state.step(cx.state.task(task).step).run).cause.instance_index().is_none()
 }

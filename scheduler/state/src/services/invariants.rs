@@ -38,6 +38,11 @@ fn records_match(state: &State) -> Check {
         .eq(tables.service_instances().iter().map(|((slot, run), _)| (Some(*slot), *run)));
     ensure("exactly the unfinished runs of services are instances", matches, || format!("{runs:?}"))?;
 
+    for (&task, crashes) in tables.task_crashes().iter() {
+        let exists = tables.tasks().get(task).is_some() || tables.done_tasks().get(task).is_some();
+        ensure("crashes belong to a task", exists, || format!("{task:?} {crashes:?}"))?;
+    }
+
     let attempts = state
         .index
         .live_attempts()

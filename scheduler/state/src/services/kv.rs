@@ -80,7 +80,14 @@ impl State {
     /// # Errors
     /// Fails unless the attempt is a live instance of a service. After a restore, it also fails until every holder of
     /// a lock from before the restore has been fenced, because the backup may not know who that is.
-    pub fn key_space_of(&self, attempt: AttemptHandle, now: Timestamp) -> Result<JobHandle, Rejection> {
+    ///
+    /// `restarts` identifies the calling process. A restarted one waits for the report that ends its predecessor's sessions.
+    pub fn key_space_of(
+        &self,
+        attempt: AttemptHandle,
+        restarts: u32,
+        now: Timestamp,
+    ) -> Result<JobHandle, Rejection> {
         let job = self.service_of_attempt(attempt).ok_or_else(|| {
             Rejection::Invalid(
                 "cannot use sessions or keys: only the running instances of a `kind: Service` have them"
@@ -89,6 +96,9 @@ impl State {
         })?;
         if self.are_locks_suspended(job, now) {
             return Err(Rejection::LocksSuspended);
+        }
+        if restarts != self.exits(attempt) {
+            return Err(Rejection::NotCurrentProcess);
         }
         Ok(job)
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::id::{JobHandle, NodeHandle, RunHandle, SpecHandle};
 use berth_types::injected_bugs::{Bug, is_injected};
-use berth_types::job_spec::{JobSpec, REPLICAS_MAX, ServiceSpec};
+use berth_types::job_spec::{JobSpec, REPLICAS_MAX, Restart, ServiceSpec};
 use berth_types::model::{
     AttemptState, Node, NodeState, Release, ReplaceCause, RolloutState, Run, RunState, Service,
     ServiceInstance, Task, TaskState,
@@ -14,9 +14,8 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::placement::is_eligible_node;
 use super::{
-    BACKOFF_RESET, CRASHES_MAX, InstanceStatus, Phase, crashes, current_release, has_same_task,
-    health_deadline, instances_in, is_per_node, is_singleton, observed_since, predecessor, runs_of_index,
-    successor, task_of_instance,
+    CRASHES_MAX, InstanceStatus, Phase, current_release, has_same_task, health_deadline, instances_in,
+    is_per_node, is_singleton, observed_since, predecessor, runs_of_index, successor, task_of_instance,
 };
 use crate::State;
 use crate::cluster::Quota;
@@ -358,14 +357,17 @@ impl Surveyor<'_> {
         let stranded = (is_lost && (!may_abandon || self.in_maintenance()))
             || is_cut_off
             || (lacks_room && self.waits_for_node(run, record));
-        let crashes =
-            task.map(crashes).filter(|count| *count > 0 && !is_ready_for(BACKOFF_RESET)).unwrap_or(0);
+        let task_handle = task.map(|_| state.step(run.first_step).first_task);
+        let crashes = task_handle.map_or(0, |task| state.crashes(task));
+        let crashes = if crashes > 0 && is_ready_for(Restart::RESET_AFTER) { 0 } else { crashes };
         let overdue = match attempt {
             Some(attempt) if matches!(phase, Phase::Starting | Phase::Unready) => {
                 // Otherwise, an instance whose readiness flaps could hold up an update forever.
                 let proof = observed_since(state, state.attempt(attempt).placed) + start_timeout;
-                health_deadline(state, attempt)
-                    .is_some_and(|at| self.has_passed(at) || (!record.proven && self.has_passed(proof)))
+                health_deadline(state, attempt).is_some_and(|at| {
+                    self.has_passed(at)
+                        || (phase == Phase::Unready && !record.proven && self.has_passed(proof))
+                })
             }
             Some(_) => false,
             None => {
@@ -396,7 +398,7 @@ impl Surveyor<'_> {
             node,
             outdated,
             leader: self.leader.is_some_and(|leader| leader.id == run.id),
-            restarts: task.map_or(0, |task| task.attempts.saturating_sub(1)),
+            restarts: task_handle.map_or(0, |task| state.restarts(task)),
             crashes,
             due: None,
             healthy: is_ready_for(self.policy.update.min_healthy),
@@ -426,6 +428,8 @@ impl Surveyor<'_> {
             Phase::Ready
         } else if state.node(state.attempt(attempt).node).state != NodeState::Ready {
             Phase::Lost
+        } else if state.tables.health().get(&attempt).is_some_and(|health| health.status.is_in_backoff()) {
+            Phase::Backoff
         } else if state.tables.health().get(&attempt).is_some_and(|health| health.was_ready) {
             Phase::Unready
         } else {

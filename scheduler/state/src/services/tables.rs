@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle, SessionId, StepHandle, TenantHandle};
+use berth_types::id::{
+    AttemptHandle, JobHandle, NodeHandle, RunHandle, SessionId, StepHandle, TaskHandle, TenantHandle,
+};
 use berth_types::kv::{KeySpace, KvEntry, Session};
-use berth_types::model::{AttemptHealth, ImagePins, Service, ServiceInstance};
+use berth_types::model::{AttemptHealth, ImagePins, Service, ServiceInstance, TaskCrashes};
 use imbl::OrdSet;
 
 use super::discovery::names_in;
@@ -36,6 +38,10 @@ tables! {
     /// The digests of the images of each service, by the fingerprint of a release.
     243: release_images: ColdTable<(JobHandle, u128), Arc<ImagePins>> {
         charge memory = |&(job, _), pins, state| Some((state.job(job).tenant, pins.memory()));
+    },
+    /// Has a record for every service task whose node has reported a crash.
+    244: task_crashes: ColdTable<TaskHandle, TaskCrashes> {
+        charge memory = |_, crashes| Some((crashes.tenant, HEALTH_BYTES));
     },
     /// The blocks of virtual IP addresses of each service, by its name.
     270: address_blocks: ColdTable<(TenantHandle, String), Vec<u16>> {

@@ -19,10 +19,12 @@ use berth_types::command::{Command, DrainRequest, HealthReport, ServiceAction};
 use berth_types::fixtures;
 use berth_types::fixtures::{test_job, test_task};
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle};
-use berth_types::job_spec::{JobSpec, Notify, ProgramSpec, Replicas, ServiceSpec, UpdatePolicy, VolumeMount};
-use berth_types::model::{HealthStatus, NodeState, NotificationEvent, RolloutState};
+use berth_types::job_spec::{
+    JobSpec, Notify, ProgramSpec, Replicas, Restart, ServiceSpec, UpdatePolicy, VolumeMount,
+};
+use berth_types::model::{Crashes, HealthStatus, NodeState, NotificationEvent, ProcessExit, RolloutState};
 use berth_types::reason::EndReason;
-use berth_types::time::Millis;
+use berth_types::time::{Millis, Timestamp};
 
 use super::{InstanceStatus, Phase, ServiceStatus};
 use crate::testing::{Cluster, submit};
@@ -130,7 +132,35 @@ impl World {
     }
 
     fn set_ready(&mut self, attempt: AttemptHandle, ready: bool) {
-        self.report(attempt, HealthStatus { ready, ..HealthStatus::default() });
+        let crashes = self.health(attempt).crashes.map(|crashes| Crashes { in_backoff: false, ..crashes });
+        self.report(attempt, HealthStatus { ready, crashes, ..HealthStatus::default() });
+    }
+
+    fn health(&self, attempt: AttemptHandle) -> HealthStatus {
+        self.cluster
+            .state
+            .tables
+            .health()
+            .get(&attempt)
+            .map(|health| health.status.clone())
+            .unwrap_or_default()
+    }
+
+    /// Reports that an attempt's process has exited, and that its node will restart it.
+    fn crash(&mut self, attempt: AttemptHandle, code: i32) {
+        let health = self.cluster.state.tables.health().get(&attempt).unwrap();
+        let mut crashes = Crashes::after(health.status.crashes, ProcessExit::Code(code));
+        if health.status.ready && health.since + Restart::RESET_AFTER <= self.cluster.now {
+            crashes.consecutive = 1;
+        }
+        self.report(attempt, HealthStatus { crashes: Some(crashes), ..HealthStatus::default() });
+    }
+
+    /// Returns when an attempt's node restarts it, if it is in backoff.
+    fn restart_time(&self, attempt: AttemptHandle) -> Option<Timestamp> {
+        let health = self.cluster.state.tables.health().get(&attempt)?;
+        let crashes = health.status.crashes.filter(|crashes| crashes.in_backoff)?;
+        Some(health.since + Restart::default().backoff(crashes.consecutive))
     }
 
     /// Reports an image for each live attempt, and returns the contents that they must run.
@@ -150,7 +180,12 @@ impl World {
             if self.cluster.now == until {
                 return;
             }
-            self.cluster.now = due::next_timer(&self.cluster.state).map_or(until, |next| next.min(until));
+            let restarts = self.attempts().into_iter().filter_map(|attempt| self.restart_time(attempt));
+            let next = restarts
+                .filter(|at| *at > self.cluster.now)
+                .chain(due::next_timer(&self.cluster.state))
+                .min();
+            self.cluster.now = next.map_or(until, |next| next.min(until));
         }
         panic!("the service does not come to rest: {:#?}", self.status());
     }
@@ -163,8 +198,15 @@ impl World {
         let label = self.label(instance.run);
         if self.cluster.state.node(node).state != NodeState::Ready {
             return false;
-        } else if !self.cluster.is_stoppable(attempt) || label == "exits" || self.bad_node == Some(node) {
+        } else if !self.cluster.is_stoppable(attempt) {
             self.cluster.end(attempt, EndReason::Succeeded);
+        } else if let Some(at) = self.restart_time(attempt) {
+            if at > self.cluster.now {
+                return false;
+            }
+            self.set_ready(attempt, false);
+        } else if label == "exits" || self.bad_node == Some(node) {
+            self.crash(attempt, 0);
         } else if instance.phase == Phase::Starting && label != "hangs" && !self.is_backend_down {
             self.set_ready(attempt, true);
         } else {

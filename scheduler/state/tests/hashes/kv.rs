@@ -42,7 +42,10 @@ pub(crate) fn add(hashes: &mut Hashes) {
         KvWrite::Delete { key: "k".into(), cas: Some(1) },
         KvWrite::DeletePrefix("k".into()),
     ];
-    hashes.add_all("kv-write", &writes.map(|write| Command::WriteKv { attempt, write, requested_ms: 9 }));
+    hashes.add_all(
+        "kv-write",
+        &writes.map(|write| Command::WriteKv { attempt, write, requested_ms: 9, restarts: 2 }),
+    );
     hashes.add("expire-sessions", &Command::ExpireSessions(vec![(JobHandle(1), id)]));
     let outcomes = [
         KvOutcome::Applied,
@@ -52,4 +55,5 @@ pub(crate) fn add(hashes: &mut Hashes) {
     ];
     hashes.add_all("kv-outcome", &outcomes.map(Reply::Kv));
     hashes.add("locks-suspended", &Rejection::LocksSuspended);
+    hashes.add("not-current-process", &Rejection::NotCurrentProcess);
 }

@@ -3,8 +3,8 @@
 use berth_types::command::{Command, HealthReport, ServiceAction, ServiceDecision};
 use berth_types::id::{AttemptHandle, JobHandle, NodeEpoch, NodeHandle, RunId, SpecHandle};
 use berth_types::model::{
-    AttemptHealth, HealthStatus, Leadership, Release, ReplaceCause, Rollout, RolloutFailure, RolloutState,
-    RunCause, Service, ServiceInstance, Timer, WorkItem,
+    AttemptHealth, Crashes, HealthStatus, Leadership, ProcessExit, Release, ReplaceCause, Rollout,
+    RolloutFailure, RolloutState, RunCause, Service, ServiceInstance, Timer, WorkItem,
 };
 use berth_types::time::Timestamp;
 
@@ -41,7 +41,9 @@ pub(crate) fn add(hashes: &mut Hashes) {
             unknown_spec: true,
         },
     );
-    let status = HealthStatus { ready: true, over_memory: true, message: "slow".into() };
+    let crashes = Some(Crashes::after(None, ProcessExit::Code(3)));
+    hashes.add_all("process-exit", &[ProcessExit::Code(3), ProcessExit::Signal(9), ProcessExit::OutOfMemory]);
+    let status = HealthStatus { ready: true, over_memory: true, message: "slow".into(), crashes };
     hashes.add("attempt-health", &AttemptHealth { status: status.clone(), since: at, was_ready: true });
     hashes.add("instance-cause", &RunCause::Instance { index: 1, serial: 2 });
     hashes.add("reconcile", &WorkItem::Reconcile(job));

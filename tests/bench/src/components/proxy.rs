@@ -187,6 +187,8 @@ fn publish(nodes: &[Node], port: u16) -> Result<()> {
     let tenant = "bench";
     let ports = [("http".into(), port)].into();
     nodes[0].client.add_task(Task {
+        restarts: 0,
+        health: berth_proxy::TaskHealth { is_ready: None, was_ready: true },
         attempt,
         tenant: tenant.into(),
         run: 1,
@@ -217,6 +219,7 @@ fn publish(nodes: &[Node], port: u16) -> Result<()> {
             ready: vec![Endpoint { attempt, node: nodes[0].name.into() }],
             fallback: Vec::new(),
             term: None,
+            leader_restarts: 0,
         }];
         node.client.set_table(table.clone())?;
     }

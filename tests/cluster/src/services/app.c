@@ -1,7 +1,8 @@
 // app DIR INDEX VERSION
 //
 // An HTTP server with keep-alive that exits immediately on SIGTERM. It is linked statically, so that it also runs in
-// a container. It appends its events to DIR/events, and fails its health check while DIR/sick exists.
+// a container. It appends its events to DIR/events, and fails its health check while DIR/sick exists, or after
+// a request for /sicken.
 //
 // Three versions are faulty: `exits` exits at once, `unready` never passes its health check, and `leaks` leaks memory.
 
@@ -26,7 +27,7 @@ enum { HTTP_PORT = 8080, RECORDED_PORT = 9000, LEAK_BYTES = 128 << 10 };
 static char identity[256];
 static const char *version;
 static int events;
-static atomic_bool is_hung;
+static atomic_bool is_hung, is_sick;
 
 static void record(char *kind) {
     struct iovec line[] = {{kind, strlen(kind)}, {identity, strlen(identity)}};
@@ -46,9 +47,10 @@ static void spawn(void *(*function)(void *), intptr_t argument) {
 
 // Returns the status of the response.
 static int handle(const char *request) {
-    if (strstr(request, " /healthz ")) return !strcmp(version, "unready") || !access("sick", F_OK) ? 503 : 200;
+    if (strstr(request, " /healthz ")) return is_sick || !strcmp(version, "unready") || !access("sick", F_OK) ? 503 : 200;
     if (strstr(request, " /crash ")) stop(SIGABRT);
     if (strstr(request, " /hang ")) is_hung = 1;
+    if (strstr(request, " /sicken ")) is_sick = 1;
     if (strstr(request, " /probe ")) record("probe");
     if (strstr(request, " /slow ")) sleep(1);
     if (strstr(request, " /long ")) {

@@ -3,13 +3,14 @@
 use std::fs;
 use std::time::UNIX_EPOCH;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::app::{self, Event};
-use super::fixture::{stdout_of, with_tenant};
+use super::fixture::{Tenant, stdout_of, with_containers, with_tenant};
 use super::lease::Lease;
 use super::load::Load;
+use super::site::{NODES, SERVERS};
 use crate::cli::command_line::check_output;
 use crate::harness::network::CLIENT;
 use crate::harness::waiting::{eventually, observe};
@@ -18,15 +19,15 @@ use crate::jobs::notifications::add_channel;
 use crate::size;
 
 #[test]
-fn crash_loop_notifies_once_and_retains_ten_attempts() {
+fn crash_loop_notifies_once_and_keeps_the_output() {
     with_tenant(Lease::shared, async |tenant| {
         let receiver = Receiver::start_on(CLIENT, 204).await?;
         add_channel(&tenant.site.path("channels.toml"), &receiver)?;
-        let crashes = usize::try_from(size(15, 1000))?;
-        // The first attempt completes the deployment. The last one stays up, but does not end the crash loop.
+        let crashes = usize::try_from(size(15, 200))?;
+        // The first process completes the deployment. The last one stays up, but does not end the crash loop.
         let script = format!(
-            "umask 0; echo >> $DIR/attempts; [ $BERTH_ATTEMPT != 1 ] || exec $APP 0 v1; \
-             [ $BERTH_ATTEMPT -le {crashes} ] || exec $APP 0 unready; echo crash $BERTH_ATTEMPT; exit 3"
+            "umask 0; echo >> $DIR/starts; n=$(wc -l < $DIR/starts); [ $n != 1 ] || exec $APP 0 v1; \
+             [ $n -le {crashes} ] || exec $APP 0 unready; echo crash $n; exit 3"
         );
         let exec = json!({ "command": ["sh", "-c", script] });
         tenant.deploy(
@@ -36,21 +37,75 @@ fn crash_loop_notifies_once_and_retains_ten_attempts() {
         tenant.wait_for_port("a").await?;
         tenant.curl("a", "/crash")?.args(["-X", "POST"]).output()?;
         for crash in 1..=crashes {
-            eventually("a restart", || Ok(app::lines(&tenant.dir.join("attempts")).len() > crash)).await?;
+            eventually("a restart", || Ok(app::lines(&tenant.dir.join("starts")).len() > crash)).await?;
         }
 
         eventually("the notification", || Ok(!receiver.received().is_empty())).await?;
-        let run = tenant.json(&format!("run show {} --tasks", tenant.events()?.of("start")[0].run))?;
-        let attempts =
-            run["all_tasks"][0]["attempts"].as_array().with_context(|| format!("no attempts in {run}"))?;
-        ensure!(attempts.len() == 10, "{} attempts are retained", attempts.len());
-        let log = tenant.berth(&format!("logs web-0 --attempt {crashes}"))?;
-        ensure!(log.contains(&format!("crash {crashes}")), "{log}");
+        eventually("the last crash in the status", || {
+            Ok(tenant.berth("why web")?.contains("crash ")
+                && tenant.status()?["instances"][0]["restarts"].as_u64() >= Some(10))
+        })
+        .await?;
         let received = receiver.received();
         ensure!(received.iter().all(|message| message.id() == received[0].id()), "{received:?}");
         ensure!(String::from_utf8_lossy(&received[0].body).contains("crash_loop"), "{received:?}");
         Ok(())
     });
+}
+
+#[test]
+fn nodes_restart_and_check_processes_without_servers() {
+    with_tenant(Lease::exclusive, async |tenant| survive_without_servers(tenant).await);
+}
+
+#[test]
+fn nodes_restart_and_check_containers_without_servers() {
+    with_containers(Lease::exclusive, async |tenant| survive_without_servers(tenant).await);
+}
+
+async fn survive_without_servers(tenant: &Tenant) -> Result<()> {
+    fs::write(tenant.dir.join("word"), "opensesame")?;
+    tenant.berth("secret set word --file word")?;
+    let script =
+        "[ $WORD = opensesame ] && mkdir /tmp/fresh && echo begins && exec $APP ${instance.index} v1";
+    let mut changes = tenant.task("web", script);
+    changes["replicas"] = json!(2);
+    changes["env"]["WORD"] = json!("${secrets.word}");
+    tenant.deploy("v1", &changes)?;
+    let ask = |node, path| Event::parse(&stdout_of(&mut tenant.curl(node, path)?)?);
+    for node in NODES {
+        eventually("routes to both instances", || Ok(ask(node, "/")?.index != ask(node, "/")?.index)).await?;
+    }
+    SERVERS.into_iter().for_each(|host| tenant.site.kill_server(host));
+
+    let sick = ask("a", "/sicken")?;
+    let avoids_sick =
+        |node| (0..6).all(|_| ask(node, "/").is_ok_and(|response| response.index != sick.index));
+    for node in NODES {
+        eventually("no requests for the sick instance", || Ok(avoids_sick(node))).await?;
+    }
+
+    // The second crash happens while the agent is down too.
+    let healthy = ask("a", "/")?;
+    for (starts, is_agent_down) in [(3, false), (4, true)] {
+        if is_agent_down {
+            tenant.site.kill_agent(&healthy.node);
+        }
+        tenant.curl("a", "/crash")?.args(["-X", "POST"]).output()?;
+        if is_agent_down {
+            tenant.site.start_agent(&healthy.node)?;
+        }
+        eventually("a restart", || Ok(tenant.events()?.of("start").len() == starts)).await?;
+        eventually("requests for the new process", || Ok(NODES.into_iter().all(avoids_sick))).await?;
+    }
+
+    SERVERS.into_iter().try_for_each(|host| tenant.site.start_server(host, None))?;
+    eventually("the restarts in the status and the log", || {
+        let log = tenant.berth(&format!("logs web-{}", healthy.index))?;
+        ensure!(log.matches("begins").count() == 3, "{log}");
+        Ok(tenant.status()?["instances"][healthy.index as usize]["restarts"] == 2)
+    })
+    .await
 }
 
 #[test]

@@ -21,7 +21,7 @@ impl Simulation {
     /// overlapped unless its policy is `replace`. The simulated hosts freeze attempts by themselves, but an attempt
     /// may outlive an explicit `stop_after` while no agent is supervising it.
     pub(crate) fn check_attempts_run_once(&mut self, state: &State) -> Result<(), String> {
-        let mut starts: BTreeMap<AttemptHandle, usize> = BTreeMap::new();
+        let mut starts: BTreeMap<(AttemptHandle, u32), usize> = BTreeMap::new();
         let mut tasks: BTreeMap<TaskHandle, Vec<AgentExecution>> = BTreeMap::new();
         let services = self.history.lock().services.attempts.clone();
         let mut singletons: BTreeMap<(JobHandle, u32), Vec<AgentExecution>> = BTreeMap::new();
@@ -30,7 +30,10 @@ impl Simulation {
             done.map(|(task, done)| (done.attempt, (task, done.node))).collect();
         for (agent, host) in self.agents.iter().enumerate() {
             for execution in host.world.history() {
-                *starts.entry(execution.attempt).or_default() += 1;
+                // Only services are restarted, and each of their processes starts once.
+                let process = if services.contains_key(&execution.attempt) { execution.restarts } else { 0 };
+                self.counts.restarts_in_place += u64::from(process > 0);
+                *starts.entry((execution.attempt, process)).or_default() += 1;
                 if let Some(singleton) = services.get(&execution.attempt) {
                     if let Some(index) = singleton {
                         singletons.entry(*index).or_default().push(AgentExecution { agent, execution });

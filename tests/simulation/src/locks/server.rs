@@ -60,7 +60,12 @@ impl Simulation {
             Request::Acquire(id) => put(PutCondition::Acquire(id)),
             Request::Release(id) => put(PutCondition::Release(id)),
         };
-        let command = Command::WriteKv { attempt: call.attempt, write, requested_ms: call.sent };
+        let command = Command::WriteKv {
+            attempt: call.attempt,
+            write,
+            requested_ms: call.sent,
+            restarts: call.restarts,
+        };
         let request = raft_log::Request::from_agent(&self.agents[call.agent].name, command);
         self.propose(call.server, term, request, Waiter::Instance(call));
         self.drive(call.server);
@@ -70,7 +75,7 @@ impl Simulation {
         let now = self.leader_now(call.server);
         let running = self.server(call.server).up.as_mut()?;
         let state = &running.views.latest().state;
-        let job = state.key_space_of(call.attempt, now.time + now.lead).ok()?;
+        let job = state.key_space_of(call.attempt, call.restarts, now.time + now.lead).ok()?;
         let Request::Renew(id) = call.request else {
             let key = state.kv_entry(job, LOCK).map(|entry| Key {
                 holder: entry.session.map(u64::from),

@@ -101,7 +101,13 @@ fn extra_replacement_exceeds_the_disruption_budget() {
 
 #[test]
 #[ignore = "`cargo xtask test simulation` runs it in an optimized build"]
-fn lock_without_compare_and_set_has_two_holders() {
+fn faulty_lock_rules_give_the_lock_to_the_wrong_process() {
+    assert_detected(Case {
+        bug: Some(Bug::InheritedSessions),
+        scenario: Scenario::Services,
+        seed: 1,
+        symptom: "has inherited the lock",
+    });
     assert_detected(Case {
         bug: Some(Bug::LockWithoutCompare),
         scenario: Scenario::Services,

@@ -188,7 +188,12 @@ fn services_stay_within_their_budget_and_recover() {
         "only {} without overlap",
         counts.replacements_in_place
     );
-    assert!(counts.service_restarts >= 5 * seeds, "only {} restarts", counts.service_restarts);
+    assert!(counts.service_restarts >= seeds, "only {} new attempts", counts.service_restarts);
     assert!(counts.lock_calls >= 200 * seeds, "only {} lock calls", counts.lock_calls);
+    assert!(
+        counts.restarts_in_place >= 5 * seeds,
+        "only {} processes were restarted",
+        counts.restarts_in_place
+    );
     assert!(counts.fenced_leaders >= seeds / 2, "only {} leaders were fenced", counts.fenced_leaders);
 }

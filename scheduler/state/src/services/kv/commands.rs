@@ -33,9 +33,10 @@ pub(crate) fn write_kv(
     attempt: AttemptHandle,
     write: KvWrite,
     requested_ms: u64,
+    restarts: u32,
 ) -> Result<Reply, Rejection> {
     check_write(&write)?;
-    let job = cx.state.key_space_of(attempt, cx.now)?;
+    let job = cx.state.key_space_of(attempt, restarts, cx.now)?;
     let caller = Caller { job, attempt, requested_ms };
     let outcome = match write {
         KvWrite::CreateSession(options) => create_session(cx, caller, options)?,

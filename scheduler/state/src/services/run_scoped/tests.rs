@@ -1,10 +1,10 @@
 //! Tests of run-scoped services.
 
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::command::{AttemptUpdate, Command, MarkTask, RetryRun, TenantSpec};
+use berth_types::command::{AttemptUpdate, Command, HealthReport, MarkTask, RetryRun, TenantSpec};
 use berth_types::id::{AttemptHandle, NodeHandle, RunHandle};
 use berth_types::job_spec::{JobSpec, TaskRole};
-use berth_types::model::{RunState, Step, StepState};
+use berth_types::model::{Crashes, HealthStatus, ProcessExit, RunState, Step, StepState};
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 use proptest::prelude::*;
@@ -111,11 +111,17 @@ impl Pipeline {
     }
 
     fn crash_loop(&mut self, name: &str) {
-        for _ in 1..CRASH_LOOP {
-            self.end(name, BAD);
-            self.wait(30);
-            self.place_next().unwrap();
+        let attempt = self.live().into_iter().rfind(|attempt| self.name(*attempt) == name).unwrap();
+        let epoch = self.cluster.state.node(self.node).epoch;
+        let mut crashes = None;
+        for _ in 0..CRASH_LOOP {
+            assert!(self.cluster.is_stoppable(attempt));
+            crashes = Some(Crashes::after(crashes, ProcessExit::Code(1)));
+            let attempts = vec![(attempt, HealthStatus { crashes, ..HealthStatus::default() })];
+            self.cluster.execute(Command::RecordHealth(HealthReport { node: self.node, epoch, attempts }));
         }
+
+        assert!(!self.cluster.is_stoppable(attempt));
         self.end(name, BAD);
     }
 

@@ -13,21 +13,65 @@ use crate::testing::Fixture;
 fn a_crash_loop_is_reported_once_and_does_not_grow_the_state() {
     let mut world = World::new(1, web("v1", 1));
     for code in 1..=100 {
-        world.cluster.end(world.attempts()[0], EndReason::FailedExit(code));
+        world.crash(world.attempts()[0], code);
         world.run_for(30);
     }
     let state = &world.cluster.state;
     let instance = world.status().instances.remove(0);
-    assert_eq!((state.tables.attempts().len(), instance.restarts), (10, 100));
+    assert_eq!((state.tables.attempts().len(), instance.restarts), (1, 100));
     assert_eq!(last_exit(state, instance.run), Some(&EndReason::FailedExit(100)));
     assert!(matches!(world.notifications()[..], [NotificationEvent::CrashLoop { index: 0, .. }]));
 
     world.run_for(60);
     assert_eq!(world.notifications()[1..], [NotificationEvent::CrashLoopEnded]);
-    world.cluster.end(world.attempts()[0], EndReason::Succeeded);
+    world.crash(world.attempts()[0], 0);
     assert_eq!(world.phases(), [Phase::Backoff]);
     world.run_for(1);
     assert_eq!(world.phases(), [Phase::Ready]);
+}
+
+#[test]
+fn an_instance_that_cannot_start_retains_ten_attempts() {
+    let mut world = World::new(1, web("v1", 1));
+    for _ in 0..15 {
+        world.cluster.end(world.attempts()[0], EndReason::StartFailed("no such user".into()));
+        world.run_for(30);
+    }
+    assert_eq!((world.cluster.state.tables.attempts().len(), world.status().instances[0].crashes), (10, 15));
+}
+
+#[test]
+fn the_second_crash_ends_an_attempt_only_if_it_can_move() {
+    for (nodes, spec, moves) in
+        [(2, web("v1", 1), true), (1, web("v1", 1), false), (2, with_volume(web("v1", 1)), false)]
+    {
+        let mut world = World::new(nodes, spec);
+        let attempt = world.attempts()[0];
+        for _ in 0..2 {
+            assert_eq!(world.attempts(), [attempt]);
+            world.crash(attempt, 1);
+            world.run_for(5);
+        }
+
+        let instance = world.status().instances.remove(0);
+        assert_eq!(instance.attempt != Some(attempt), moves);
+        assert_eq!((instance.phase, instance.crashes, instance.restarts), (Phase::Ready, 2, 2));
+    }
+}
+
+#[test]
+fn crashes_during_an_outage_are_counted_and_stop_no_ready_instance() {
+    let mut world = World::new(2, web("v1", 1));
+    let attempt = world.attempts()[0];
+    let crashes = Crashes { total: 9, consecutive: 3, last: ProcessExit::OutOfMemory, in_backoff: false };
+    world.report(attempt, HealthStatus { ready: true, crashes: Some(crashes), ..HealthStatus::default() });
+
+    let instance = world.status().instances.remove(0);
+    assert_eq!((instance.phase, instance.crashes, instance.restarts), (Phase::Ready, 3, 9));
+    assert_eq!(
+        world.cluster.state.last_instance_failure(instance.run),
+        Some((attempt, &EndReason::OomKilled))
+    );
 }
 
 #[test]
@@ -71,7 +115,7 @@ fn a_successor_survives_the_crash_of_its_predecessor() {
     world.run_for(1);
     assert_eq!(world.phases(), [Phase::Ready; 2]);
     let before = world.attempts();
-    world.cluster.end(before[0], EndReason::FailedExit(1));
+    world.crash(before[0], 1);
     world.run_for(60);
     assert_eq!((world.attempts(), world.extremes), (vec![before[1]], (1, 2)));
 }

@@ -41,7 +41,8 @@ fn delete(key: &str, cas: Option<u64>) -> KvWrite {
 }
 
 fn write(world: &mut World, attempt: AttemptHandle, write: KvWrite) -> Reply {
-    world.cluster.execute(Command::WriteKv { attempt, write, requested_ms: 0 })
+    let restarts = world.cluster.state.exits(attempt);
+    world.cluster.execute(Command::WriteKv { attempt, write, requested_ms: 0, restarts })
 }
 
 fn session(world: &mut World, attempt: AttemptHandle, options: SessionOptions) -> SessionId {
@@ -79,6 +80,30 @@ fn no_other_instance_can_take_a_lock_away() {
 }
 
 #[test]
+fn a_restarted_process_inherits_no_lock() {
+    let (mut world, [a, b]) = two_instances();
+    let [first, second] = [a, b].map(|attempt| session(&mut world, attempt, options()));
+    assert_eq!(acquire(&mut world, a, first), APPLIED);
+    let is_refused = |world: &mut World, restarts| {
+        let command = Command::WriteKv { attempt: a, write: put("k", "", None), requested_ms: 0, restarts };
+        world.cluster.execute(command) == Reply::Rejected(Rejection::NotCurrentProcess)
+    };
+    assert!(is_refused(&mut world, 1), "the new process is ahead of the report");
+
+    let delayed = world.health(a);
+    world.crash(a, 1);
+    world.report(a, delayed);
+    assert!(is_refused(&mut world, 0), "the old process has exited");
+    assert_eq!(acquire(&mut world, a, first), INVALID_SESSION);
+    assert_eq!(acquire(&mut world, b, second), APPLIED);
+
+    // Later reports about the same crash leave the sessions of the new process alone.
+    let third = session(&mut world, a, options());
+    world.run_for(1);
+    assert_eq!(acquire(&mut world, a, third), FAILED);
+}
+
+#[test]
 fn a_delayed_write_cannot_undo_a_later_acquire() {
     let (mut world, [attempt, _]) = two_instances();
     let id = session(&mut world, attempt, options());
@@ -90,7 +115,7 @@ fn a_delayed_write_cannot_undo_a_later_acquire() {
     ];
     for (start, release) in [10, 20, 30, 40].into_iter().zip(releases) {
         let mut write_at = |requested_ms, write| {
-            let reply = world.cluster.execute(Command::WriteKv { attempt, write, requested_ms });
+            let reply = world.cluster.execute(Command::WriteKv { attempt, write, requested_ms, restarts: 0 });
             (reply == APPLIED, lock_holder(&world.cluster.state, WEB, "lock"))
         };
         for requested_ms in [start, start + 2, start] {

@@ -20,7 +20,9 @@ pub(super) fn elect(world: &mut World) -> bool {
     let is_vacant = state.spec(state.job(WEB).spec).leader().is_some_and(|leader| leader.lock == LOCK)
         && state.kv_entry(WEB, LOCK).is_none();
     let Some(attempt) = is_vacant.then(|| world.attempts().into_iter().min()).flatten() else { return false };
-    let mut write = |write| world.cluster.execute(Command::WriteKv { attempt, write, requested_ms: 0 });
+    let restarts = world.cluster.state.exits(attempt);
+    let mut write =
+        |write| world.cluster.execute(Command::WriteKv { attempt, write, requested_ms: 0, restarts });
     let options = SessionOptions { name: String::new(), ttl: TTL_MAX, delete_keys: true };
     let Reply::Kv(KvOutcome::SessionCreated(session)) = write(KvWrite::CreateSession(options)) else {
         return false;

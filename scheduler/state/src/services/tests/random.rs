@@ -26,6 +26,7 @@ enum Op {
     Control(ServiceAction),
     Stop,
     Crash(usize),
+    Fence(usize),
     PinImages(u8),
     SetReady(usize, bool),
     Drain(u32, Option<u64>),
@@ -56,6 +57,7 @@ fn op() -> impl Strategy<Value = Op> {
         3 => select(actions).prop_map(Op::Control),
         1 => select(vec![Op::Stop, Op::ResetClock]),
         2 => (0..4usize).prop_map(Op::Crash),
+        1 => (0..4usize).prop_map(Op::Fence),
         4 => any::<u8>().prop_map(Op::PinImages),
         3 => (0..4usize, any::<bool>()).prop_map(|(at, ready)| Op::SetReady(at, ready)),
         2 => (0..NODES, prop::option::of(0..30u64)).prop_map(|(node, deadline)| Op::Drain(node, deadline)),
@@ -96,8 +98,9 @@ fn perform(world: &mut World, op: &Op, usual: Kind, per_node: bool) {
         Op::Control(action) => drop(world.control(action)),
         Op::PinImages(content) => drop(world.pin_images(content)),
         Op::Stop => world.stop(),
-        Op::Crash(at) | Op::SetReady(at, _) if at >= attempts.len() => {}
-        Op::Crash(at) => world.cluster.end(attempts[at], EndReason::FailedExit(1)),
+        Op::Crash(at) | Op::Fence(at) | Op::SetReady(at, _) if at >= attempts.len() => {}
+        Op::Crash(at) => world.crash(attempts[at], 1),
+        Op::Fence(at) => world.cluster.end(attempts[at], EndReason::Fenced),
         Op::SetReady(at, ready) => world.set_ready(attempts[at], ready),
         Op::Drain(node, deadline) => world.drain(node, deadline.map(Millis::from_secs)),
         Op::Cordon(node) => drop(world.cluster.execute(Command::CordonNode { node: format!("n{node}") })),

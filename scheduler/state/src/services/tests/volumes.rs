@@ -59,6 +59,7 @@ fn the_keys_of_a_deleted_service_last_until_its_last_volume_is_deleted() {
             attempt: world.attempts()[0],
             write: KvWrite::Put(put),
             requested_ms: 0,
+            restarts: 0,
         });
         delete(&mut world);
         assert_rejected(&mut world, named("renamed", with_volume(web("v1", 1))), "keys are kept");
