@@ -133,7 +133,12 @@ impl Driver {
         }
     }
 
-    async fn serve_until(&mut self, is_done: fn(&Supervisor) -> bool, timeout: Duration, requests: &mut mpsc::Receiver<Request>) {
+    async fn serve_until(
+        &mut self,
+        is_done: fn(&Supervisor) -> bool,
+        timeout: Duration,
+        requests: &mut mpsc::Receiver<Request>,
+    ) {
         let end = Instant::now() + timeout;
         while !is_done(&self.deps.supervisor) && Instant::now() < end {
             tokio::select! {

@@ -185,10 +185,10 @@ impl Supervisor {
 
     pub(super) fn stop_all(&mut self, grace_max: Millis, out: &mut Vec<Output>) {
         if !self.stopping {
- self.stopping = true;
-        self.awaits_last_assignments = true;
-        self.update_health();
-}
+            self.stopping = true;
+            self.awaits_last_assignments = true;
+            self.update_health();
+        }
 
         // The deadline also applies to attempts that are in a longer grace period already.
         let live: Vec<AttemptHandle> = self
@@ -330,9 +330,7 @@ fn effective_reason(stop: Option<StopCause>, end: &AttemptResult) -> EndReason {
     let exited_on_its_own = !end.stopped && !matches!(end.reason, EndReason::FailedSignal(_));
     match (stop, &end.reason) {
         // A shutdown also makes tasks fail by interrupting their start, or by stopping a neighbor that they need.
-        (Some(StopCause::AgentShutdown), reason) if !reason.is_success() => {
-            EndReason::Preempted
-        }
+        (Some(StopCause::AgentShutdown), reason) if !reason.is_success() => EndReason::Preempted,
         // The servers do not know of this stop, and would blame the task for a start that it has interrupted.
         (Some(StopCause::AgentShutdown), EndReason::StartFailed(_) | EndReason::Cancelled(_)) => {
             EndReason::Preempted

@@ -163,7 +163,8 @@ fn begin_leave(cx: &mut Change<'_>, name: &str, request: DrainRequest) -> Result
 
     // Until its deadline, the drain would let tasks onto a node that an operator has closed to them.
     let is_cordoned = current.is_some_and(|drain| drain.cordon);
-    if is_cordoned && request.stop_after != Some(Millis(0)) && cx.state.runs_held_by(handle).next().is_some() {
+    if is_cordoned && request.stop_after != Some(Millis(0)) && cx.state.runs_held_by(handle).next().is_some()
+    {
         return Err(Rejection::InUse(format!(
             "cannot finish the runs on node `{name}`: it is cordoned; ask an operator to drain it, or give them up with \
              `--deadline 0s`"

@@ -14,7 +14,12 @@ use crate::store::Change;
 /// handles the remaining attempts.
 pub(crate) fn stop_attempts_on(cx: &mut Change<'_>, handle: NodeHandle) {
     let attempts: Vec<AttemptHandle> = cx.state.index.attempts_on(handle).collect();
-    let force = cx.state.node(handle).drain.as_ref().is_some_and(|drain| drain.force && drain.deadline.is_some_and(|at| at <= cx.now));
+    let force = cx
+        .state
+        .node(handle)
+        .drain
+        .as_ref()
+        .is_some_and(|drain| drain.force && drain.deadline.is_some_and(|at| at <= cx.now));
     for attempt in attempts {
         let is_pending = if force { !cx.state.is_killed(attempt) } else { may_stop(cx, attempt) };
         if !is_pending {
