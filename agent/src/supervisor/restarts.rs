@@ -111,8 +111,7 @@ impl Supervisor {
     pub(super) fn end_backoffs(&mut self, now: Now, out: &mut Vec<Output>) {
         let due = self.attempts.backoffs().take_while(|(due, _)| *due <= now.boot);
         for (_, handle) in due.collect::<Vec<_>>() {
-            let Some(attempt) = self.attempts.get(handle) else { continue };
-            match self.result_instead_of_restart(attempt, now) {
+            match self.result_instead_of_restart(handle, now) {
                 Some(end) => self.on_finished(handle, end, now, out),
                 None => self.restart(handle, out),
             }
@@ -120,14 +119,14 @@ impl Supervisor {
     }
 
     /// Returns the result of an attempt in backoff that must not run again.
-    fn result_instead_of_restart(&self, attempt: &Attempt, now: Now) -> Option<AttemptResult> {
+    fn result_instead_of_restart(&self, handle: AttemptHandle, now: Now) -> Option<AttemptResult> {
+        let attempt = self.attempts.get(handle)?;
         let launch = attempt.launch.as_ref()?;
         let stopped = attempt.state.stop.is_some();
-        let disconnected_for = now.boot.since(self.session.contact());
 
         let reason = if stopped {
             attempt.state.crashes()?.last.reason()
-        } else if launch.disconnect_timeout.is_some_and(|timeout| disconnected_for >= timeout) {
+        } else if self.attempts.expired_at(handle).is_some() {
             EndReason::NodeLost
         } else {
             EndReason::StartFailed(self.rejection_reason(launch)?.into())
