@@ -1,6 +1,7 @@
 //! A simulated agent host: the production supervisor and the fake executor on a simulated disk.
 
 pub(crate) mod connection;
+pub(crate) mod shutdown;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -181,8 +182,12 @@ impl Agent {
 
     /// Simulates a power loss. Unsynced writes may be lost.
     pub(crate) fn reboot(&mut self, seed: u64, now: u64) {
-        self.world.reboot();
         self.disk.lock().power_loss(seed);
+        self.boot(now);
+    }
+
+    fn boot(&mut self, now: u64) {
+        self.world.reboot();
         self.boots += 1;
         self.booted = now;
     }
@@ -242,18 +247,22 @@ impl Simulation {
         }
     }
 
+    /// Ends the agent process, and returns its generation. Returns `None` if it is not running.
+    fn end_agent(&mut self, number: usize) -> Option<Generation> {
+        let agent = &mut self.agents[number];
+        let metrics = agent.up.take()?.supervisor.stats();
+        self.counts.sessions += metrics.sessions;
+        self.counts.fenced += metrics.rejected;
+        agent.down_since = self.now;
+        agent.disk.lock().repair();
+        Some(agent.generation)
+    }
+
     /// Kills the agent process. Its in-flight messages are still delivered, and its attempts keep running.
     pub(crate) fn crash_agent(&mut self, number: usize) {
         let now = self.now;
-        let agent = &mut self.agents[number];
-        let Some(process) = agent.up.take() else { return };
-        let metrics = process.supervisor.stats();
-        self.counts.sessions += metrics.sessions;
-        self.counts.fenced += metrics.rejected;
+        let Some(generation) = self.end_agent(number) else { return };
         self.counts.agent_crashes += 1;
-        agent.down_since = now;
-        agent.disk.lock().repair();
-        let generation = agent.generation;
         let crash = self.faults.agent_crash(&self.options, self.quiet);
         self.history.lock().log_event(|| format!("agent {number} crashed: {crash:?}"));
         if crash.facts_change {

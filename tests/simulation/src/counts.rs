@@ -65,6 +65,8 @@ counts! {
     outages,
     /// Frozen attempts that continued.
     thaws,
+    /// Orderly shutdowns of hosts.
+    shutdowns,
     agent_crashes,
     /// Agent crashes in which the host lost power.
     agent_reboots,

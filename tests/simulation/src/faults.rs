@@ -22,6 +22,8 @@ pub(crate) enum Fault {
     Pause,
     Transfer,
     AgentCrash,
+    /// A host shuts down in an orderly way, and boots again.
+    Shutdown,
     /// A server's wall clock is wrong for a while.
     WrongClock,
     /// A host's reported properties (facts) change while its agent is running.
@@ -55,6 +57,9 @@ const SHORT_PAUSE_MS: u64 = 4_000;
 
 /// The mean interval between changes to the health of service tasks, in milliseconds.
 const HEALTH_CHANGE_EVERY: u64 = 1_500;
+
+/// The mean interval between shutdowns of hosts, in milliseconds.
+const SHUTDOWN_EVERY: u64 = 25_000;
 
 /// Possible wall clock offsets, in milliseconds.
 const CLOCK_OFFSETS: [i64; 5] = [-3_600_000, -10_000, 10_000, 120_000, 3_600_000];
@@ -181,6 +186,7 @@ impl Faults {
             Fault::AgentCrash => options.agent_crash_every,
             Fault::FactsChange => options.facts_change_every,
             Fault::WrongClock => options.wrong_clock_every,
+            Fault::Shutdown => SHUTDOWN_EVERY,
             Fault::HealthChange => HEALTH_CHANGE_EVERY,
             Fault::DiskFailure | Fault::MemberRemoval => SEVERE_FAULT_EVERY,
         }
@@ -262,6 +268,10 @@ impl Simulation {
                 }
             }
             Fault::AgentCrash => self.crash_random_agent(),
+            Fault::Shutdown => {
+                let agent = self.faults.pick_agent();
+                self.shut_down_host(agent);
+            }
             Fault::FactsChange => {
                 let agent = self.faults.pick_agent();
                 self.change_node_facts(agent);

@@ -236,7 +236,7 @@ pub enum Scenario {
     /// Services are updated, scaled and restarted beside the jobs, and their instances crash or become unready.
     /// The instances of two services compete for a leader lock.
     Services,
-    /// A node is cut off, and then all servers are down, each for longer than the disconnect timeout.
+    /// Two nodes are cut off, and then all servers are down, each for longer than the disconnect timeout.
     Outages,
     /// Injected bug: the servers' disks acknowledge fsyncs without performing them.
     LyingDisks,

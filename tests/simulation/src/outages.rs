@@ -28,7 +28,7 @@ const TASK_DURATION: Millis = Millis(45_000);
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Outage {
     Prepare,
-    IsolateNode,
+    IsolateNodes,
     StopServers,
 }
 
@@ -42,10 +42,10 @@ impl Simulation {
         let (duration, next) = match step {
             Outage::Prepare => {
                 self.submit_request(long_run(self.now), SETTLE_MS);
-                (SETTLE_MS, Outage::IsolateNode)
+                (SETTLE_MS, Outage::IsolateNodes)
             }
-            Outage::IsolateNode => {
-                self.isolate_busiest_node();
+            Outage::IsolateNodes => {
+                self.isolate_busiest_nodes();
                 (PARTITION_MS, Outage::StopServers)
             }
             Outage::StopServers => {
@@ -56,11 +56,15 @@ impl Simulation {
         self.events.schedule(self.now + duration + SETTLE_MS, Event::Outage(next));
     }
 
-    fn isolate_busiest_node(&mut self) {
-        let busiest = (0..AGENTS).max_by_key(|agent| self.agents[*agent].world.running().len()).unwrap_or(0);
-        let partition = self.network.partition(Partition::Isolated(Endpoint::Agent(busiest)));
-        self.counts.partitions += 1;
-        self.events.schedule(self.now + PARTITION_MS, Event::Heal(partition));
+    /// Isolates two nodes, because another fault may reboot one of them.
+    fn isolate_busiest_nodes(&mut self) {
+        let mut agents = Vec::from_iter(0..AGENTS);
+        agents.sort_by_key(|agent| self.agents[*agent].world.running().len());
+        for agent in agents.into_iter().rev().take(2) {
+            let partition = self.network.partition(Partition::Isolated(Endpoint::Agent(agent)));
+            self.counts.partitions += 1;
+            self.events.schedule(self.now + PARTITION_MS, Event::Heal(partition));
+        }
     }
 
     fn stop_all_servers(&mut self) {

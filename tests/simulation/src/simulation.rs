@@ -135,6 +135,9 @@ impl Simulation {
         for fault in FAULTS.into_iter().chain(self.options.services.then_some(Fault::HealthChange)) {
             self.schedule_fault(fault);
         }
+        if matches!(self.options.scenario, Scenario::Any | Scenario::Services | Scenario::Outages) {
+            self.schedule_fault(Fault::Shutdown);
+        }
         if self.options.scenario == Scenario::Outages {
             self.events.schedule(0, Event::Outage(Outage::Prepare));
         }
@@ -246,6 +249,7 @@ impl Simulation {
             Event::Locks(event) => self.on_lock_event(event),
             Event::Fault(fault) => self.on_fault(fault),
             Event::Outage(step) => self.on_outage(step),
+            Event::Shutdown(shutdown) => self.poll_shutdown(shutdown),
             Event::Sites => self.on_sites_tick(),
             Event::Heal(partition) => self.network.heal(partition),
             Event::Operator => {

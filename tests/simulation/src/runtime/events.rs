@@ -7,6 +7,7 @@ use berth_agent::supervisor::session::SessionId;
 use berth_types::time::Timestamp;
 use raft::eraftpb::Message;
 
+use crate::agent::shutdown::Shutdown;
 use crate::client::Response;
 use crate::faults::Fault;
 use crate::locks::LockEvent;
@@ -146,6 +147,7 @@ pub(crate) enum Event {
     Locks(LockEvent),
     Fault(Fault),
     Outage(Outage),
+    Shutdown(Shutdown),
     /// A network partition heals.
     Heal(u64),
     /// The chaos phase ends.
@@ -192,6 +194,7 @@ impl Event {
             | Event::RequestTimeout { .. }
             | Event::Fault(_)
             | Event::Outage(_)
+            | Event::Shutdown(_)
             | Event::Heal(_)
             | Event::Quiet
             | Event::Sites
@@ -245,6 +248,7 @@ impl Event {
             Event::Locks(event) => 2_250 + event.server().unwrap_or(0),
             Event::Fault(_) => 2_300,
             Event::Outage(_) => 2_350,
+            Event::Shutdown(_) => 2_360,
             Event::Heal(partition) => 2_400 + (partition << 32),
             Event::Quiet => 2_500,
             Event::CheckIdle => 2_600,

@@ -138,13 +138,19 @@ fn late_fence_lets_a_leader_outlive_its_lock() {
     });
 }
 
-/// Nearly every seed finds this bug, so the test is fast enough for an unoptimized build.
+/// This bug needs no recorded seed, because about two seeds in three find it.
 #[test]
 fn thawing_without_confirmation_runs_a_task_twice_at_once() {
-    assert_detected(Case {
-        bug: Some(Bug::UnconfirmedThaw),
-        scenario: Scenario::Outages,
-        seed: 1,
-        symptom: "ran concurrently",
-    });
+    let finds_bug = |seed: &u64| {
+        let outcome = sim::run(&Options::from_seed(*seed, SECONDS).with(Scenario::Outages));
+        println!("seed {seed}: {:?}", outcome.as_ref().err().map(|violation| &violation.message));
+        outcome.is_err_and(|violation| violation.message.contains("ran concurrently"))
+    };
+    let seeds = sim::size(8, 20, 20);
+    let required = usize::try_from(sim::size(1, 8, 8)).unwrap();
+
+    inject(Some(Bug::UnconfirmedThaw));
+    let found = (1..=seeds).filter(finds_bug).take(required).count();
+    inject(None);
+    assert_eq!(found, required, "too few of {seeds} seeds have found the bug");
 }

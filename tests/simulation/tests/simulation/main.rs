@@ -93,6 +93,7 @@ fn invariants_hold_on_all_seeds_and_replays_are_deterministic() {
         ("permits", counts.permits, 500),
         ("fires", counts.fires, 2_000),
         ("agent crashes", counts.agent_crashes, 400),
+        ("shutdowns", counts.shutdowns, 100),
         ("fenced reports", counts.fenced_reports, 30),
         ("changes of facts", counts.facts_changes, 200),
         ("batched proposals", counts.batched_proposals, 2_000),
