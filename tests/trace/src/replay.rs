@@ -113,7 +113,9 @@ impl Replay<'_> {
         task.count = Count::Fixed(job.tasks);
         task.placement.gang = job.tasks > 1;
 
-        let name = format!("j{index}");
+        // Traces do not name jobs, so a tenant's identical requests count as runs of one job.
+        let [cpu, memory, gpu] = job.request;
+        let name = format!("j{}-{cpu}-{memory}-{gpu}-{}", job.tasks, job.timeout_s.unwrap_or(0));
         let spec = JobSpec { tenant: job.tenant.clone(), ..test_job(&name, vec![task]) };
         let reply = self.apply(submit(spec, Some(RequestId(index as u128))))?;
         let Reply::Submitted { run: Some(run), .. } = reply else {

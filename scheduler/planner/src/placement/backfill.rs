@@ -5,13 +5,15 @@
 //! a reservation so that it keeps its turn, and so that every server can explain it.
 
 mod forecast;
+mod history;
+mod quota;
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-use berth_state::QuotaTree;
+use berth_state::{QuotaTree, State};
 use berth_state::quota::Quota;
-use berth_types::id::{StepHandle, TenantHandle};
+use berth_types::id::{NodeHandle, StepHandle, TenantHandle};
 use berth_types::model::{Reservation, ReservationKind};
 use berth_types::resources::Resources;
 use berth_types::time::{Millis, Timestamp};
@@ -26,8 +28,11 @@ const PATIENCE_MIN: Millis = Millis::from_secs(600);
 const PATIENCE_MAX: Millis = Millis::from_secs(24 * 3600);
 /// Further reservations are made only while all together request at most one part in this many of a resource.
 const RESERVED_PARTS: u64 = 4;
-/// The maximum number of reservations of nodes, and that of reservations of quota alone.
+/// The maximum number of reservations of each [`HoldKind`]. Stalled ones count only within their top-level tenant.
 const RESERVATIONS_MAX: usize = 16;
+/// The maximum numbers of reservations of one kind, stalled or not, for one tenant and for the cluster.
+const TENANT_HOLDS_MAX: usize = 4;
+const HOLDS_MAX: usize = 64;
 /// The number of one tenant's groups that a pass examines. Some of them may never fit.
 const GROUPS_EXAMINED: usize = 16;
 
@@ -42,6 +47,7 @@ pub(super) struct Backfill<'a> {
     /// The number of steps without a recorded reservation for which the pass may still search.
     searches_left: usize,
     longest_duration: OnceCell<Millis>,
+    services: OnceCell<BTreeMap<NodeHandle, Resources>>,
     /// The quota usage and capacity of the cluster if only services were running.
     idle: OnceCell<(QuotaTree, Resources)>,
 }
@@ -52,8 +58,17 @@ struct Blocked<'a> {
     recorded: Option<&'a Reservation>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HoldKind {
+    Nodes,
+    /// The step is over a limit, and reserves only quota.
+    Quota,
+}
+
 /// A reservation, and what it withholds from other tasks.
 struct Hold<'a> {
+    kind: HoldKind,
+    top_level_tenant: TenantHandle,
     step: StepHandle,
     group: &'a Group,
     reservation: Reservation,
@@ -74,12 +89,20 @@ pub(super) struct Waiter {
 }
 
 impl Hold<'_> {
+    /// Returns whether the step's request counts toward the limits for a task with this timeout.
+    fn withholds_quota(&self, now: Timestamp, timeout: Option<Millis>) -> bool {
+        let is_in_time = timeout.zip(self.reservation.free_at).is_some_and(|(timeout, at)| now + timeout <= at);
+        !is_in_time && (ends_soon(&self.forecast, now) || quota::is_held_at(now.since(self.reservation.since)))
+    }
+
     /// The backfill rule: returns whether a task is expected to finish before the capacity is needed.
-    fn admits(&self, now: Timestamp, timeout: Option<Millis>) -> bool {
-        match (timeout, self.reservation.free_at) {
-            (Some(timeout), Some(free_at)) => now + timeout <= free_at,
-            (Some(timeout), None) => timeout <= self.forecast.expected_wait || self.is_stalled,
-            (None, _) => self.is_stalled,
+    /// A start time that is certain is never put at risk for a task's `usual` duration.
+    fn admits(&self, now: Timestamp, timeout: Option<Millis>, usual: Option<Millis>) -> bool {
+        let is_in_time = |duration| duration <= self.forecast.expected_wait;
+        match (self.reservation.free_at, timeout) {
+            (Some(free_at), Some(timeout)) => now + timeout <= free_at,
+            (Some(_), None) => self.is_stalled,
+            (None, _) => self.is_stalled || timeout.is_some_and(is_in_time) || usual.is_some_and(is_in_time),
         }
     }
 }
@@ -92,6 +115,7 @@ impl<'a> Backfill<'a> {
             blocked: Vec::new(),
             examined: BTreeMap::new(),
             searches_left: searches,
+services: OnceCell::new(),
             idle: OnceCell::new(),
             longest_duration: OnceCell::new(),
         }
@@ -99,7 +123,7 @@ impl<'a> Backfill<'a> {
 
     /// Notes that a step did not fit at its turn. `recorded` is its reservation in the state.
     pub(super) fn add_blocked(&mut self, pending: &PendingStep<'a>, recorded: Option<&'a Reservation>) {
-        if self.searches_left > 0 {
+        if recorded.is_some() || self.searches_left > 0 {
             self.blocked.push(Blocked { step: pending.handle, group: pending.group, recorded });
         }
     }
@@ -111,9 +135,7 @@ impl<'a> Backfill<'a> {
     /// Makes the reservations of the blocked steps. `grants` are the assignments of this pass so far.
     pub(super) fn reserve(&mut self, model: &mut ClusterModel<'a>, grants: &[Grant]) {
         for blocked in std::mem::take(&mut self.blocked) {
-            if (blocked.recorded.is_some() || self.searches_left > 0)
-                && self.is_within_bounds(model, &blocked)
-            {
+            if blocked.recorded.is_some() || self.searches_left > 0 {
                 let hold = self.hold_for(model, &blocked, grants);
                 self.holds.extend(hold);
             }
@@ -128,8 +150,9 @@ impl<'a> Backfill<'a> {
     }
 
     /// Returns the reservations that a task must not delay, as indexes into `holds`.
-    pub(super) fn closed_to(&self, pending: &PendingStep<'_>) -> Vec<usize> {
-        (0..self.holds.len()).filter(|at| !self.holds[*at].admits(self.now, pending.group.timeout)).collect()
+    pub(super) fn closed_to(&self, state: &State, pending: &PendingStep<'_>) -> Vec<usize> {
+let usual = history::usual_duration(state, pending.step);
+        (0..self.holds.len()).filter(|at| !self.holds[*at].admits(self.now, pending.group.timeout, usual)).collect()
     }
 
     /// Returns whether one of these nodes is reserved.
@@ -176,12 +199,14 @@ impl<'a> Backfill<'a> {
             None => return false,
         };
 
+        let top = model.quotas.top(tenant);
         let holds: Vec<_> = self
             .holds
             .iter_mut()
+.filter(|hold| scope.is_none() || hold.top_level_tenant == top)
             .filter(|hold| {
                 model.quotas.is_within(hold.group.tenant, scope)
-                    && reserves_quota(self.now.since(hold.reservation.since))
+                    && hold.withholds_quota(self.now, pending.group.timeout)
             })
             .collect();
         if holds.is_empty() {
@@ -201,19 +226,25 @@ impl<'a> Backfill<'a> {
         true
     }
 
-    /// Bounds the capacity that is held idle. A stalled reservation does not count, so that it cannot starve other steps.
-    fn is_within_bounds(&self, model: &ClusterModel<'_>, blocked: &Blocked<'_>) -> bool {
-        let group = blocked.group;
-        if self.holds.iter().any(|hold| hold.step == blocked.step) {
-            return false;
-        }
+    /// Bounds the work of a pass, without letting one tenant's stalled reservations use up those of the others.
+    fn has_room(&self, model: &ClusterModel<'_>, tenant: TenantHandle, kind: HoldKind) -> bool {
+        let top = model.quotas.top(tenant);
+        let holds = || self.holds.iter().filter(|hold| hold.kind == kind);
+        let own = holds().filter(|hold| hold.group.tenant == tenant);
+        let counted = holds().filter(|hold| !hold.is_stalled || hold.top_level_tenant == top);
+        holds().count() < HOLDS_MAX && own.count() < TENANT_HOLDS_MAX && counted.count() < RESERVATIONS_MAX
+    }
 
+    /// Bounds the capacity that is held idle. A stalled reservation holds none, and neither does an ordinary backlog on
+    /// other nodes, so they cannot starve the step.
+    fn is_within_bounds(&self, model: &ClusterModel<'_>, group: &Group, eligible: &NodeSet) -> bool {
+        let counts = |hold: &&Hold<'_>| !hold.is_stalled && (hold.keeps_turn || hold.eligible.intersects(eligible));
         let mut reserved = Resources::NONE;
-        for hold in self.holds.iter().filter(|hold| !hold.is_stalled) {
+        for hold in self.holds.iter().filter(counts) {
             if hold.group.tenant == group.tenant {
                 return false;
             }
-            if !hold.reservation.nodes.is_empty() {
+            if hold.kind == HoldKind::Nodes {
                 reserved.add(&hold.group.request.times(hold.group.gang_size));
             }
         }
@@ -234,10 +265,10 @@ impl<'a> Backfill<'a> {
     ) -> Option<Hold<'a>> {
         let &Blocked { step, group, recorded } = blocked;
         let pending = PendingStep::new(model.state, step, group);
-        let is_over_limit = model.excess(&pending).is_some();
-        let of_same_kind =
-            self.holds.iter().filter(|hold| hold.reservation.nodes.is_empty() == is_over_limit);
-        if of_same_kind.count() >= RESERVATIONS_MAX {
+        let excess = model.excess(&pending);
+        let kind = if excess.is_some() { HoldKind::Quota } else { HoldKind::Nodes };
+        let limit_owner = excess.and_then(|excess| excess.owner);
+        if self.holds.iter().any(|hold| hold.step == step) || !self.has_room(model, group.tenant, kind) {
             return None;
         }
 
@@ -248,7 +279,7 @@ impl<'a> Backfill<'a> {
                 .filter(|grant| grant.step == step)
                 .for_each(|grant| eligible.set(grant.node, false));
         }
-        if eligible.is_empty() {
+        if eligible.is_empty() || !self.is_within_bounds(model, group, &eligible) {
             return None;
         }
 
@@ -263,11 +294,13 @@ impl<'a> Backfill<'a> {
             return None;
         }
 
-        // A step that is over a limit reserves only quota.
         let since = recorded.map_or(self.now, |recorded| recorded.since);
         let waited = self.now.since(since);
-        let (forecast, is_stalled) = if is_over_limit {
-            (Forecast::default(), !reserves_quota(waited))
+        let (forecast, is_stalled) = if kind == HoldKind::Quota {
+            let free_at = limit_owner.and_then(|owner| quota::free_at(model.state, owner, grants, self.now));
+            let forecast = Forecast::without_nodes(free_at);
+            let is_stalled = !ends_soon(&forecast, self.now) && !quota::is_held_at(waited);
+            (forecast, is_stalled)
         } else {
             self.searches_left -= usize::from(recorded.is_none());
             let forecaster = Forecaster::new(model, self.now, recorded, grants);
@@ -276,25 +309,26 @@ impl<'a> Backfill<'a> {
             (forecast, is_stalled)
         };
 
-        // Keeping its turn would put the step ahead of those that have to compete again.
+        // Recorded reservations are served first, so record this one only if no earlier, unrecorded step needs its nodes.
         let is_first = self.holds.iter().all(|hold| {
-            hold.keeps_turn || hold.reservation.nodes.is_empty() || !hold.eligible.intersects(&eligible)
+            hold.keeps_turn || hold.kind == HoldKind::Quota || !hold.eligible.intersects(&eligible)
         });
         let keeps_turn = recorded.is_some() || (is_first && forecast.accumulates);
         let nodes = forecast.nodes.iter().map(|node| model.hosts.handle(*node)).collect();
         let reservation =
             Reservation { kind: ReservationKind::Waits, nodes, since, free_at: forecast.free_at };
-        Some(Hold { step, group, reservation, keeps_turn, is_stalled, eligible, forecast })
+        let top_level_tenant = model.quotas.top(group.tenant);
+Some(Hold { kind, top_level_tenant, step, group, reservation, keeps_turn, is_stalled, eligible, forecast })
     }
 
     /// A task without a timeout is assumed to run as long as the longest recent one. It is therefore admitted only if the
     /// attempts in the way have outlasted all of those, which suggests that they may never finish.
     fn is_stalled(&self, model: &ClusterModel<'_>, forecast: &Forecast, waited: Millis) -> bool {
-        if waited < PATIENCE_MIN || forecast.free_at.is_some_and(|at| at <= self.now + PATIENCE_MAX) {
+        if waited < PATIENCE_MIN || ends_soon(forecast, self.now) {
             return false;
         }
 
-        let longest = *self.longest_duration.get_or_init(|| forecast::longest_recent_duration(model.state));
+        let longest = *self.longest_duration.get_or_init(|| history::longest_recent_duration(model.state));
         forecast.expected_wait >= longest.clamp(PATIENCE_MIN, PATIENCE_MAX)
     }
 
@@ -324,15 +358,12 @@ impl<'a> Backfill<'a> {
                 && other.remaining >= group.gang_size
                 && model.state.tables().reservations().get(step).is_none()
                 && self.can_ever_start(model, &other, &eligible)
-                && Forecaster::new(model, self.now, None, &[])
-                    .choose_nodes(model, &other, &eligible)
-                    .is_some()
         })
     }
 
     fn can_ever_start(&self, model: &ClusterModel<'_>, pending: &PendingStep<'_>, nodes: &NodeSet) -> bool {
         model.permits.allows(pending.group)
-            && ever_fits(model, pending, nodes)
+            && self.ever_fits(model, pending, nodes)
             && (model.excess(pending).is_none() || self.is_ever_allowed(model, pending))
     }
 
@@ -352,21 +383,30 @@ impl<'a> Backfill<'a> {
             .excess(pending.group.claim(), pending.group.gang_size)
             .is_none()
     }
+
+    /// Returns whether the next task or gang would fit on these nodes if only services were running.
+    fn ever_fits(&self, model: &ClusterModel<'_>, pending: &PendingStep<'_>, nodes: &NodeSet) -> bool {
+        let services = self.services.get_or_init(|| held_by_services(model.state));
+        let max_tasks = if pending.group.one_per_node { 1 } else { pending.group.gang_size };
+        let slots_on = |node| {
+            let mut capacity = model.hosts.node(node).capacity.clone();
+            capacity.saturating_sub(services.get(&model.hosts.handle(node)).unwrap_or(&Resources::NONE));
+            (1..=max_tasks).take_while(move |tasks| pending.request.times(*tasks).fits_into(&capacity))
+        };
+        nodes.iter().flat_map(slots_on).nth(pending.group.gang_size as usize - 1).is_some()
+    }
 }
 
-/// Returns whether the next task or gang would fit on these nodes if they were empty.
-fn ever_fits(model: &ClusterModel<'_>, pending: &PendingStep<'_>, nodes: &NodeSet) -> bool {
-    let max_tasks = if pending.group.one_per_node { 1 } else { pending.group.gang_size };
-    let slots_on = |node| {
-        (1..=max_tasks).take_while(move |tasks| {
-            pending.request.times(*tasks).fits_into(&model.hosts.node(node).capacity)
-        })
-    };
-    nodes.iter().flat_map(slots_on).nth(pending.group.gang_size as usize - 1).is_some()
+fn held_by_services(state: &State) -> BTreeMap<NodeHandle, Resources> {
+    let mut held: BTreeMap<NodeHandle, Resources> = BTreeMap::new();
+    for (attempt, _) in state.tables().health().iter() {
+        let attempt = state.attempt(*attempt);
+        held.entry(attempt.node).or_default().add(&state.class(attempt.class).resources);
+    }
+    held
 }
 
-/// Returns whether a reservation of this age counts toward its tenant's limits. The attempts that use up a limit are
-/// not forecast and may never finish, so it does in every other period, and the periods double.
-fn reserves_quota(age: Millis) -> bool {
-    (age.0 / PATIENCE_MIN.0).checked_ilog2().is_none_or(|period| period % 2 == 1)
+/// Returns whether the wait is certain to end soon enough for a reservation to hold throughout.
+fn ends_soon(forecast: &Forecast, now: Timestamp) -> bool {
+    forecast.free_at.is_some_and(|at| at <= now + PATIENCE_MAX)
 }

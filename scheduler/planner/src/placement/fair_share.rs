@@ -1,7 +1,9 @@
 //! Weighted fair sharing: the order in which tenants and their pending tasks are served.
 
 mod contention;
+mod overdue;
 
+use std::borrow::Cow;
 use std::cmp::{Ordering, Reverse};
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BTreeMap, BinaryHeap, btree_map};
@@ -12,10 +14,14 @@ use std::sync::Arc;
 use berth_state::{Balance, Party, QuotaTree, State};
 use berth_types::id::{ResourceHandle, StepHandle, TenantHandle};
 use berth_types::resources::Resources;
+use berth_types::time::Timestamp;
 
 use super::cluster_model::demand::{Group, Position, Queue};
 use super::cluster_model::hosts::Hosts;
+use super::cluster_model::node_set::NodeSet;
 use super::cluster_model::{ClusterModel, PendingStep};
+use contention::Rivals;
+use overdue::Overdue;
 
 /// The result of trying to place a tenant's first pending step.
 pub(super) enum ServeResult {
@@ -88,10 +94,13 @@ pub fn tenant_order(state: &State) -> Vec<TenantHandle> {
 /// A hierarchical priority queue of the tenants with pending tasks. The next tenant is found by following the
 /// first child from the root down to a leaf.
 struct FairQueue<'a> {
+    state: &'a State,
     /// The nodes of the tenant tree. Parents precede their children.
     branches: Vec<Branch<'a>>,
     at_root: BinaryHeap<Reverse<SortKey<'a>>>,
     total: Resources,
+    /// The overdue steps that have not had their turn in this pass.
+    overdue: BTreeMap<StepHandle, Overdue>,
 }
 
 /// A tenant's next task or gang.
@@ -109,8 +118,10 @@ struct Branch<'a> {
     uncontended: Resources,
     /// The dominant share of the recent usage, in microseconds of the whole cluster.
     recent_us: u64,
-    /// Whether the recent usage exceeds the party's weighted part of that of the waiting siblings.
-    is_ahead: bool,
+    /// Whether the recent usage exceeds the party's weighted part of that of its [`Rivals`].
+    exceeds_fair_share: bool,
+    /// The largest weight among the party and its rivals.
+    heaviest: u64,
     parent: Option<usize>,
     children: BinaryHeap<Reverse<SortKey<'a>>>,
     /// For a leaf, the index of its tenant in the list passed to `new`.
@@ -123,12 +134,14 @@ struct Branch<'a> {
 struct SortKey<'a> {
     /// Whether the tenant's next task would exceed its guarantee.
     has_to_borrow: bool,
+    /// Since when the next step has waited if it goes first for its age, and otherwise [`Timestamp::MAX`].
+    overdue_since: Timestamp,
     /// The tenant's weighted share of the cluster. It counts all usage if the next task fits within the
     /// guarantee, and otherwise only the usage above the guarantee. For a tenant that is ahead of its siblings, it
     /// includes the next task, so that capacity which cannot be divided by weight goes to the others.
     share: Share,
-    /// False if `share` adds the next task to running ones. That task only restores a balance, so it wins a tie.
-    yields: bool,
+    /// A tie goes to a tenant whose `share` adds its next task to running ones, because that task only restores a balance.
+    loses_ties: bool,
     /// The recent usage divided by the weight.
     recent: Share,
     next: Next<'a>,
@@ -145,12 +158,13 @@ impl<'a> FairQueue<'a> {
     ) -> FairQueue<'a> {
         let total = hosts.total().clone();
         let mut uncontended = contention::uncontended_usage(state, hosts);
-        let mut fair_queue = FairQueue { branches: Vec::new(), at_root: BinaryHeap::new(), total };
+        let mut fair_queue = FairQueue { state, branches: Vec::new(), at_root: BinaryHeap::new(), total, overdue: BTreeMap::new() };
         let mut known = BTreeMap::new();
         let mut requests = BTreeMap::new();
-        for (tenant_index, (tenant, request)) in
-            waiting.enumerate().filter(|(_, (_, request))| request.is_some())
-        {
+        for (tenant_index, (tenant, request)) in waiting.enumerate() {
+            let Some(request) = request else { continue };
+            fair_queue.overdue.extend(overdue::steps_of(state, hosts, tenant, request.step));
+
             let own = quotas.children(tenant).next().map(|_| Party::Own(tenant));
             let path: Vec<Party> = own
                 .into_iter()
@@ -165,7 +179,8 @@ impl<'a> FairQueue<'a> {
                         weight,
                         uncontended: uncontended.remove(&party).unwrap_or_default(),
                         recent_us: recent_us(state, party, &fair_queue.total),
-                        is_ahead: false,
+                        exceeds_fair_share: false,
+heaviest: weight,
                         parent,
                         children: BinaryHeap::new(),
                         tenant_index,
@@ -174,10 +189,10 @@ impl<'a> FairQueue<'a> {
                 });
                 parent = Some(at);
             }
-            requests.extend(parent.zip(request));
+            requests.extend(parent.map(|leaf| (leaf, request)));
         }
 
-        fair_queue.mark_ahead();
+        fair_queue.compare_rivals(hosts, requests.keys().copied());
         for at in (0..fair_queue.branches.len()).rev() {
             let sort_key = fair_queue.sort_key(quotas, at, requests.get(&at).copied());
             fair_queue.siblings(at).extend(sort_key);
@@ -185,16 +200,38 @@ impl<'a> FairQueue<'a> {
         fair_queue
     }
 
-    fn mark_ahead(&mut self) {
-        let mut sums: BTreeMap<Option<usize>, Share> = BTreeMap::new();
-        for branch in &self.branches {
-            let sum = sums.entry(branch.parent).or_insert(Share::new(0, 0));
-            sum.numerator += u128::from(branch.recent_us);
-            sum.denominator += u128::from(branch.weight);
+    /// Compares each party with the siblings that wait for the same nodes.
+    fn compare_rivals(&mut self, hosts: &mut Hosts, leaves: impl Iterator<Item = usize>) {
+        if self.overdue.is_empty() && self.branches.iter().all(|branch| branch.recent_us == 0) {
+            return;
         }
 
-        for branch in &mut self.branches {
-            branch.is_ahead = Share::new(branch.recent_us, branch.weight) > sums[&branch.parent];
+        let mut wanted = vec![NodeSet::default(); self.branches.len()];
+        for leaf in leaves {
+            let (Party::Tree(tenant) | Party::Own(tenant)) = self.branches[leaf].party;
+            let nodes = contention::wanted_nodes(self.state, hosts, tenant);
+            for at in std::iter::successors(Some(leaf), |at| self.branches[*at].parent) {
+                wanted[at].add(&nodes);
+            }
+        }
+
+        let mut by_parent: BTreeMap<Option<usize>, Vec<Rivals>> = BTreeMap::new();
+        for (at, nodes) in wanted.iter().enumerate().filter(|(_, nodes)| !nodes.is_empty()) {
+            Rivals::join(by_parent.entry(self.branches[at].parent).or_default(), at, nodes);
+        }
+
+        for rivals in by_parent.into_values().flatten() {
+            let branches = || rivals.members.iter().map(|at| &self.branches[*at]);
+            let heaviest = branches().map(|branch| branch.weight).max().unwrap_or(0);
+            let mean = Share {
+                numerator: branches().map(|branch| u128::from(branch.recent_us)).sum(),
+                denominator: branches().map(|branch| u128::from(branch.weight)).sum(),
+            };
+            for at in rivals.members {
+                let branch = &mut self.branches[at];
+                branch.exceeds_fair_share = Share::new(branch.recent_us, branch.weight) > mean;
+                branch.heaviest = heaviest;
+            }
         }
     }
 
@@ -206,6 +243,10 @@ impl<'a> FairQueue<'a> {
     /// Requeues the tenant that was just served. `request` is its next task, if it
     /// has one.
     fn advance(&mut self, quotas: &QuotaTree, mut request: Option<Next<'a>>) {
+        if let Some(Reverse(served)) = self.at_root.peek() {
+            self.overdue.remove(&served.next.step);
+        }
+
         let mut next = self.leaf();
         while let Some(at) = next {
             let sort_key = self.sort_key(quotas, at, request.take());
@@ -231,15 +272,15 @@ impl<'a> FairQueue<'a> {
         at: usize,
         request: Option<Next<'a>>,
     ) -> Option<Reverse<SortKey<'a>>> {
-        let Branch { party, weight, recent_us, is_ahead, ref uncontended, ref children, .. } =
+        let Branch { party, weight, recent_us, exceeds_fair_share, ref uncontended, ref children, .. } =
             self.branches[at];
         let next = request.or_else(|| children.peek().map(|first| first.0.next))?;
         let balance = quotas.balance(party);
         let has_to_borrow = !balance.covers(next.request);
 
-        let mut used = balance.used.clone();
-        if is_ahead {
-            used.add(&next.request.times(next.tasks));
+        let mut used = Cow::Borrowed(&balance.used);
+        if exceeds_fair_share {
+            used.to_mut().add(&next.request.times(next.tasks));
         }
         let counted = used.iter().map(|(resource, amount)| {
             let guaranteed = if has_to_borrow { balance.guarantee.get(resource) } else { 0 };
@@ -249,12 +290,22 @@ impl<'a> FairQueue<'a> {
         let share = Share::dominant(counted, &self.total, weight);
         Some(Reverse(SortKey {
             has_to_borrow,
+ overdue_since: self.overdue_since(&self.branches[at], next.step, balance).unwrap_or(Timestamp::MAX),
             share,
-            yields: !is_ahead || balance.used == *uncontended,
+            loses_ties: !exceeds_fair_share || balance.used == *uncontended,
             recent: Share::new(recent_us, weight),
             next,
             branch: at,
         }))
+    }
+
+    /// Age counts only while the party has less than it would get if it shared with just the heaviest of its rivals.
+    fn overdue_since(&self, branch: &Branch<'_>, step: StepHandle, balance: &Balance) -> Option<Timestamp> {
+        let overdue = self.overdue.get(&step)?;
+        let part = Share::new(branch.weight, branch.weight + branch.heaviest);
+        let mut used = balance.used.clone();
+        used.saturating_sub(&branch.uncontended);
+        overdue.is_within(part, self.state, branch.party, &used).then_some(overdue.since)
     }
 
     fn siblings(&mut self, at: usize) -> &mut BinaryHeap<Reverse<SortKey<'a>>> {

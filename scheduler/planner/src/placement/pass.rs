@@ -134,8 +134,10 @@ impl<'a> Pass<'a> {
         }
 
         model.charge(pending, gang_size);
-        self.grants
-            .extend(pending.assigned[before..].iter().map(|&node| Grant { step: pending.handle, node }));
+        for &node in &pending.assigned[before..] {
+            model.hosts.mark_busy(node);
+            self.grants.push(Grant { step: pending.handle, node });
+        }
         ServeResult::Assigned
     }
 
@@ -162,7 +164,7 @@ impl<'a> Pass<'a> {
             return true;
         }
 
-        let closed = self.backfill.closed_to(pending);
+        let closed = self.backfill.closed_to(model.state, pending);
         let wanted = pending.assigned[before..].to_vec();
         model.unassign(pending, before);
         self.backfill.withheld(&closed).for_each(|(node, amounts)| model.hosts.allocate(*node, amounts));

@@ -23,7 +23,7 @@ use berth_types::command::reply::Reply;
 use berth_types::command::{AttemptUpdate, Command, Registration, TenantInTree};
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{AttemptHandle, RequestId, RunHandle};
-use berth_types::job_spec::{Count, JobSpec, TaskSpec};
+use berth_types::job_spec::{Constraint, Count, JobSpec, TaskSpec};
 use berth_types::model::PreemptionCause;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::resources::NamedResources;
@@ -148,6 +148,10 @@ fn tasks(count: u32, request: &str) -> TaskSpec {
 fn timeout(seconds: u64, mut task: TaskSpec) -> TaskSpec {
     task.runtime.timeout = Some(Millis::from_secs(seconds));
     task
+}
+
+fn on_node(node: &str, task: TaskSpec) -> TaskSpec {
+    TaskSpec { constraints: vec![Constraint::parse(&format!("name == {node}")).unwrap()], ..task }
 }
 
 fn gang(mut task: TaskSpec) -> TaskSpec {

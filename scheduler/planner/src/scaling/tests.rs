@@ -360,6 +360,12 @@ fn crashing_instance_holds_its_node_unless_it_is_per_node() {
 }
 
 impl TestPool {
+    fn submit_gang(&mut self, size: u32) {
+    let mut task = TaskSpec { count: Count::Fixed(size), ..test_task("work", &[]) };
+    task.placement.gang = true;
+    self.cluster.run(test_job("gang", vec![task]));
+}
+
     fn add_pool(&mut self, name: &str, cores: u64, gpus: u64) {
         let Command::ApplyPool(mut spec) = apply_pool(name, 0, 9) else { unreachable!() };
         let resources = &mut spec.scaling.as_mut().unwrap().shape.resources;
@@ -403,9 +409,7 @@ fn grows_the_pools_that_waste_least() {
 fn a_gang_can_span_pools() {
     let mut pool = TestPool::new(0, 1);
     pool.cluster.execute(apply_pool("q", 0, 1));
-    let mut task = TaskSpec { count: Count::Fixed(8), ..test_task("work", &[]) };
-    task.placement.gang = true;
-    pool.cluster.run(test_job("job", vec![task]));
+    pool.submit_gang(8);
     assert_eq!(pool.after(Millis(1)), [Requested; 2]);
 }
 
@@ -464,9 +468,20 @@ fn an_idle_instance_is_the_last_choice() {
     let mut permanent = test_node("permanent");
     permanent.facts.capacity.insert("cpu".into(), 16_000);
     pool.cluster.execute(Command::RegisterNode(permanent));
+    pool.submit_gang(99);
     pool.submit(16, 1);
 
     let state = &pool.cluster.state;
     let placements = Planner::new(state).pass(state, 99);
     assert_eq!(placements.iter().position(|placement| placement.node == instance), Some(16));
+}
+
+#[test]
+fn a_waiting_gang_does_not_hide_other_demand() {
+    let mut pool = TestPool::new(0, 1);
+    pool.cluster.node("own");
+    pool.submit(4, 1);
+    pool.submit_gang(8);
+    pool.submit(9, 1);
+    assert_eq!(pool.after(Millis(1)), [Requested]);
 }

@@ -9,6 +9,8 @@ use crate::State;
 use crate::store::Party;
 
 const HALF_LIFE: Millis = Millis::from_secs(6 * 3600);
+/// Recent usage that accrues at a steady rate peaks at that rate times this period.
+pub const RECENT_USAGE_PERIOD: Millis = Millis(2 * HALF_LIFE.0);
 
 impl State {
     /// Returns a party's recent usage of each resource, in resource-milliseconds.
@@ -38,7 +40,7 @@ pub(crate) fn add_recent_usage(state: &mut State, party: Party, used: &Resources
     usage.updated = now;
 
     // The earlier part of a long attempt would have decayed by now.
-    let duration_ms = u128::from(duration.0.min(2 * HALF_LIFE.0));
+    let duration_ms = u128::from(duration.0.min(RECENT_USAGE_PERIOD.0));
     let amounts = match party {
         Party::Tree(_) => &mut usage.tree,
         Party::Own(_) => &mut usage.own,

@@ -75,7 +75,7 @@ pub(super) fn count_contended_usage(state: &mut State, attempt: &Attempt, tenant
     let node = state.node(attempt.node);
     let could_run = |rival| {
         state.may_run_on(rival, node)
-            && state.queue_head(rival).any(|step| {
+            && state.contending_steps(rival).any(|step| {
                 let class = state.class(state.step_class(step));
                 class.unmet_by(node).is_none() && class.resources.fits_into(&node.capacity)
             })

@@ -5,21 +5,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_state::State;
 use berth_types::encoding::hash;
-use berth_types::id::RunHandle;
-use berth_types::model::{Reservation, Step, StepState};
+use berth_types::model::{Reservation, Step};
 use berth_types::resources::Resources;
 use berth_types::time::{Millis, Timestamp};
 
+use super::history::runs_at_once;
 use crate::placement::cluster_model::node_set::{NodeSet, Slot};
 use crate::placement::cluster_model::{ClusterModel, Grant, PendingStep};
 use crate::placement::fair_share::Share;
 
 /// A search examines this many of the nodes that are closest to fitting, and as many others.
 const NODES_EXAMINED: usize = 16;
-/// The number of the cluster's latest steps in which to look for durations.
-const STEPS_EXAMINED: usize = 512;
 
 #[derive(Default)]
 pub(super) struct Forecast {
@@ -29,9 +26,18 @@ pub(super) struct Forecast {
     pub(super) withheld: BTreeMap<Slot, Resources>,
     /// See [`Reservation::free_at`].
     pub(super) free_at: Option<Timestamp>,
+    /// The step counts on the capacity that is released by this time. It equals `free_at` if that is known.
+    shadow_time: Option<Timestamp>,
+    /// How long a later task may be expected to run in the capacity, if `free_at` is not known.
     pub(super) expected_wait: Millis,
     /// Whether the step has to collect the capacity of several tasks or gangs.
     pub(super) accumulates: bool,
+}
+
+impl Forecast {
+    pub(super) fn without_nodes(free_at: Option<Timestamp>) -> Forecast {
+        Forecast { free_at, ..Forecast::default() }
+    }
 }
 
 pub(super) struct Forecaster<'pass> {
@@ -95,13 +101,13 @@ impl<'pass> Forecaster<'pass> {
 
         let nodes = model.first_feasible(pending, openings.iter().map(|opening| opening.node).collect())?;
         let forecast = self.forecast(model, pending, nodes, &mut occupants);
-        let Some(free_at) = forecast.free_at else { return Some(forecast) };
+        let Some(shadow_time) = forecast.shadow_time else { return Some(forecast) };
 
-        // Of all that is certain to be free by then, take what is released last. The rest is EASY's "extra nodes".
+        // Of all that will be free by the shadow time, take what is released last. The rest is EASY's "extra nodes".
         let mut in_time = Vec::new();
         for (&node, occupants) in &mut occupants {
-            let times = fit_times(model, pending, node, occupants, |occupant| occupant.deadline);
-            in_time.extend(times.into_iter().filter(|at| *at <= free_at).map(|at| (at, node)));
+            let times = fit_times(model, pending, node, occupants, |occupant| self.counted_end(occupant, forecast.free_at));
+            in_time.extend(times.into_iter().filter(|at| *at <= shadow_time).map(|at| (at, node)));
         }
         in_time.sort();
         let Some(nodes) =
@@ -185,7 +191,7 @@ impl<'pass> Forecaster<'pass> {
         let move_cost = Millis(self.now.since(self.since).0 / 2);
         let [staying, moving] = [Millis(0), move_cost].map(|cost| {
             fit_times(model, pending, node, occupants, |occupant| match occupant.deadline {
-                Timestamp::MAX => self.now + self.now.since(occupant.placed) + cost,
+                Timestamp::MAX => self.likely_end(occupant) + cost,
                 deadline => deadline,
             })
         });
@@ -213,7 +219,10 @@ impl<'pass> Forecaster<'pass> {
             times.fold(self.now, Timestamp::max)
         };
         let free_at = Some(all_fit_at(&|occupant| occupant.deadline)).filter(|at| *at < Timestamp::MAX);
+        let likely_at = all_fit_at(&|occupant| self.likely_end(occupant));
         let expected_wait = all_fit_at(&|occupant| self.expected_end(occupant)).since(self.now);
+        let shadow_time =
+            free_at.or_else(|| self.estimated_shadow_time(model, pending, likely_at, occupants));
 
         let mut withheld: BTreeMap<Slot, Resources> = BTreeMap::new();
         for node in &nodes {
@@ -221,37 +230,56 @@ impl<'pass> Forecaster<'pass> {
         }
         let accumulates = needs_several(model, &withheld, occupants);
 
-        // What is certain to be released in time need not be free now.
-        if let Some(free_at) = free_at {
-            for (node, amounts) in &mut withheld {
-                for occupant in occupants[node].iter().filter(|occupant| occupant.deadline <= free_at) {
+        // What will be released in time need not be free now.
+        for (node, amounts) in &mut withheld {
+            for occupant in &occupants[node] {
+                if shadow_time.is_some_and(|at| self.counted_end(occupant, free_at) <= at) {
                     amounts.saturating_sub(occupant.request);
                 }
             }
         }
-        Forecast { nodes, withheld, free_at, expected_wait, accumulates }
+        Forecast { nodes, withheld, free_at, shadow_time, expected_wait, accumulates }
+    }
+
+    fn likely_end(&self, occupant: &Occupant<'_>) -> Timestamp {
+        match occupant.deadline {
+            Timestamp::MAX => self.now + self.now.since(occupant.placed),
+            deadline => deadline,
+        }
+    }
+
+    /// A gang relies on an estimate only while it waits for an attempt that is older than its reservation, because newer
+    /// ones could replace each other forever. A single task holds just one node, and gains too little to take the risk.
+    fn estimated_shadow_time(
+        &self,
+        model: &ClusterModel<'_>,
+        pending: &PendingStep<'_>,
+        fits_at: Timestamp,
+        occupants: &Occupants<'_>,
+    ) -> Option<Timestamp> {
+        let waits_for_older = fits_at.since(self.now) >= self.now.since(self.since);
+        if pending.group.gang_size == 1 || !waits_for_older {
+            return None;
+        }
+
+        // The tasks of an array end one by one, even if they started together, so they leave no extra nodes.
+        let mut last = occupants.values().flatten().filter(|occupant| self.likely_end(occupant) == fits_at);
+        last.all(|occupant| runs_at_once(model.state, occupant.step)).then_some(fits_at)
+    }
+
+    /// Returns the time from which a reservation counts on an attempt's capacity. A known end rests on timeouts alone.
+    fn counted_end(&self, occupant: &Occupant<'_>, free_at: Option<Timestamp>) -> Timestamp {
+        if free_at.is_some() { occupant.deadline } else { self.likely_end(occupant) }
     }
 
     /// Estimates the end of an attempt for the backfill rule. The age of one that started after the reservation is
     /// reduced by the time that the step had waited by then. Wrong estimates therefore cannot justify more backfilling
     /// forever: it stops once the step has waited for as long as the longest attempt runs.
     fn expected_end(&self, occupant: &Occupant<'_>) -> Timestamp {
-        let age = self.now.since(occupant.placed + occupant.placed.since(self.since));
-        occupant.deadline.min(self.now + age)
+        let age = self.now.since(occupant.placed);
+        let waited_at_start = occupant.placed.since(self.since);
+        occupant.deadline.min(self.now + Millis(age.0.saturating_sub(waited_at_start.0)))
     }
-}
-
-/// Returns the longest duration among the cluster's latest batch steps.
-pub(super) fn longest_recent_duration(state: &State) -> Millis {
-    let handles = (0..state.tables().header.next.run).rev().take(STEPS_EXAMINED);
-    let runs =
-        handles.filter_map(|run| state.tables().runs().get(RunHandle(run))).filter(|run| !run.compacting);
-    let steps = runs.flat_map(|run| run.step_handles()).take(STEPS_EXAMINED).map(|step| state.step(step));
-    let batch = steps.filter(|step| {
-        let spec = state.task_spec(step);
-        step.state == StepState::Succeeded && spec.service.is_none() && spec.control().is_none()
-    });
-    batch.filter_map(|step| step.times.duration()).max().unwrap_or_default()
 }
 
 /// Returns when each further task fits on a node if its occupants finish at `end`. The time is zero if it fits now.

@@ -40,6 +40,8 @@ pub(in crate::placement) struct Hosts {
     with_requirement: BTreeMap<Requirement, NodeSet>,
     /// The schedulable nodes that meet all requirements of a class.
     for_class: BTreeMap<ClassHandle, NodeSet>,
+    /// A cache of the total capacity of some sets of nodes.
+    capacity_of: BTreeMap<NodeSet, Resources>,
     /// A cache of the request classes that fit on no node. It is cleared when a node changes or gains free
     /// capacity.
     unfit_classes: BTreeSet<ClassHandle>,
@@ -92,7 +94,7 @@ impl Hosts {
     /// Refreshes all marked nodes from the state.
     pub(in crate::placement) fn refresh(&mut self, state: &State) {
         [self.cpu, self.memory] = [CPU, MEMORY].map(|name| state.index().resources().get(name).copied());
-        let sets = self.with_requirement.len().max(self.for_class.len()).max(self.by_value.len());
+        let sets = self.with_requirement.len().max(self.for_class.len()).max(self.by_value.len()).max(self.capacity_of.len());
         let mut needs_rebuild = self.handles.len() > 2 * state.tables().nodes().len() || sets > SETS_MAX;
         for handle in std::mem::take(&mut self.dirty) {
             if self.handles.last().is_none_or(|last| *last < handle) {
@@ -157,6 +159,7 @@ impl Hosts {
             nodes.set(slot, node.is_some_and(|node| requirement.is_met_by(node)));
         }
         self.for_class.clear();
+        self.capacity_of.clear();
         self.unfit_classes.clear();
         self.by_value.clear();
     }
@@ -180,8 +183,12 @@ impl Hosts {
 
     /// Returns the total capacity of the schedulable nodes.
     pub(in crate::placement) fn schedulable_total(&self) -> Resources {
+        self.total_of(&self.schedulable)
+    }
+
+    fn total_of(&self, nodes: &NodeSet) -> Resources {
         let mut total = Resources::NONE;
-        self.schedulable.iter().for_each(|node| total.add(&self.node(node).capacity));
+        nodes.iter().for_each(|node| total.add(&self.node(node).capacity));
         total
     }
 
@@ -274,6 +281,19 @@ impl Hosts {
         nodes
     }
 
+    /// Returns the total capacity of the nodes on which a tenant could run a class.
+    pub(in crate::placement) fn capacity_for(&mut self, state: &State, tenant: TenantHandle, class: ClassHandle) -> Resources {
+        let mut nodes = self.for_class(state, class);
+        self.retain_admitting(&mut nodes, state, tenant);
+        if let Some(capacity) = self.capacity_of.get(&nodes) {
+            return capacity.clone();
+        }
+
+        let capacity = self.total_of(&nodes);
+        self.capacity_of.insert(nodes, capacity.clone());
+        capacity
+    }
+
     /// Returns those of the nodes that meet all requirements of a class.
     pub(super) fn meeting_class(
         &mut self,
@@ -319,7 +339,6 @@ impl Hosts {
 
     /// Allocates resources on a node until the next refresh. The node may become overcommitted.
     pub(in crate::placement) fn allocate(&mut self, node: Slot, amounts: &Resources) {
-        self.idle_instances.set(node, false);
         self.add(node, amounts, -1);
     }
 
@@ -361,6 +380,11 @@ impl Hosts {
         let mut nodes = self.for_class(state, class);
         self.retain_fitting(&mut nodes, &state.class(class).resources);
         self.unfit_classes.extend(nodes.is_empty().then_some(class));
+    }
+
+    /// Notes that a node has received a task in this pass.
+    pub(in crate::placement) fn mark_busy(&mut self, node: Slot) {
+        self.idle_instances.set(node, false);
     }
 
     /// Removes the idle instances unless nothing else remains, so that their pools can shrink.

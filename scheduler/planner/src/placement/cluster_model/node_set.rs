@@ -5,7 +5,7 @@ const BLOCK: usize = 16;
 pub(in crate::placement) type Slot = usize;
 
 /// A bitset of nodes.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::placement) struct NodeSet(Vec<u64>);
 
 pub(in crate::placement) static NO_NODES: NodeSet = NodeSet(Vec::new());

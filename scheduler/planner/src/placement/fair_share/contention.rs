@@ -1,4 +1,4 @@
-//! Finds the usage that no waiting tenant could have had, such as that of a dedicated node.
+//! Finds out which tenants compete, and the usage that no waiting tenant could have had, such as that of a dedicated node.
 
 use std::collections::BTreeMap;
 
@@ -35,6 +35,35 @@ impl Contention {
     }
 }
 
+/// Returns the nodes that a tenant is waiting for.
+pub(super) fn wanted_nodes(state: &State, hosts: &mut Hosts, tenant: TenantHandle) -> NodeSet {
+        let mut nodes = NodeSet::default();
+        for step in state.contending_steps(tenant) {
+            nodes.add(&hosts.for_class(state, state.step_class(step)));
+        }
+        hosts.retain_admitting(&mut nodes, state, tenant);
+nodes
+}
+
+/// Siblings that wait for the same nodes, directly or through each other.
+pub(super) struct Rivals {
+    nodes: NodeSet,
+    pub(super) members: Vec<usize>,
+}
+
+impl Rivals {
+    /// Adds a sibling that waits for `nodes`, and merges the groups that it connects.
+    pub(super) fn join(groups: &mut Vec<Rivals>, member: usize, nodes: &NodeSet) {
+        let mut joined = Rivals { nodes: nodes.clone(), members: vec![member] };
+        for mut group in groups.extract_if(.., |group| group.nodes.intersects(nodes)) {
+            group.nodes.add(&joined.nodes);
+            group.members.append(&mut joined.members);
+            joined = group;
+        }
+        groups.push(joined);
+    }
+}
+
 /// Returns each party's usage on the nodes that none of its rivals is waiting for. The rivals of a top-level tenant are
 /// the tenants outside its subtree, and those of any other party are all other tenants.
 pub(super) fn uncontended_usage(state: &State, hosts: &mut Hosts) -> BTreeMap<Party, Resources> {
@@ -47,11 +76,7 @@ pub(super) fn uncontended_usage(state: &State, hosts: &mut Hosts) -> BTreeMap<Pa
     let mut tenants = Contention::default();
     let mut subtrees = Contention::default();
     for tenant in state.waiting_tenants(TenantHandle(0)) {
-        let mut nodes = NodeSet::default();
-        for step in state.queue_head(tenant) {
-            nodes.add(&hosts.for_class(state, state.step_class(step)));
-        }
-        hosts.retain_admitting(&mut nodes, state, tenant);
+        let nodes = wanted_nodes(state, hosts, tenant);
         tenants.add(tenant, nodes.clone());
         subtrees.add(quotas.top(tenant), nodes);
 

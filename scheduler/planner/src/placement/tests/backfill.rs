@@ -124,6 +124,84 @@ fn steps_that_need_no_nodes_do_not_use_up_the_reservations() {
     assert_eq!(leader.wait_reason(large), "");
 }
 
+#[test]
+fn a_backlog_on_other_nodes_does_not_deny_a_reservation() {
+    for owner in ["other", "large"] {
+        let mut leader = TestLeader::with(&["8", "1"], &["other", "small", "large"]);
+        leader.submit(owner, on_node("n1", tasks(99, "1")));
+        leader.settle();
+        let small = leader.submit("small", on_node("n0", tasks(999, "1")));
+        while !leader.pass(1).is_empty() {
+            leader.cluster.sleep(SECOND);
+        }
+
+        let large = leader.submit("large", on_node("n0", gang(tasks(5, "1"))));
+        leader.run_for(18, SECOND, [(small, 9)]);
+        assert_eq!(leader.wait_reason(large), "", "{owner}");
+    }
+}
+
+#[test]
+fn one_tenants_stalled_reservations_leave_room_for_others() {
+    let mut leader = TestLeader::with(&["4"], &["evil", "small", "large"]);
+    leader.start("evil", tasks(2, "0.01"));
+    for seconds in 1..20 {
+        leader.submit("evil", timeout(seconds, tasks(1, "4")));
+    }
+    leader.run_for(20, Millis::from_secs(600), []);
+
+    let small = leader.start_stream("small", SECOND);
+    let large = leader.submit("large", tasks(1, "3"));
+    leader.run_for(6, SECOND, [(small, 4)]);
+    assert_eq!(leader.wait_reason(large), "");
+}
+
+#[test]
+fn reserved_quota_admits_only_tasks_that_finish_in_time() {
+    for (timeout_s, running) in [(60, 2), (72_000, 1)] {
+        let mut leader = TestLeader::with(&["99"], &["a limit=4"]);
+        leader.start("a", timeout(3600, tasks(1, "2")));
+        leader.submit("a", tasks(1, "4"));
+        leader.submit("a", timeout(timeout_s, tasks(1, "1")));
+        for _ in 0..6 {
+            leader.run_for(1, Millis::from_secs(300), []);
+            assert_eq!(leader.running(["a"]), [running]);
+        }
+    }
+}
+
+#[test]
+fn a_job_that_was_short_before_is_backfilled_and_never_stopped() {
+    for (earlier_s, starts) in [(&[][..], false), (&[10, 20], true), (&[500, 10], false)] {
+        let mut leader = TestLeader::with(&["4"], &["a"]);
+        let job = leader.job("a", tasks(1, "1"));
+        for seconds in earlier_s {
+            let run = leader.run(job.clone());
+            leader.run_for(1, Millis::from_secs(*seconds), [(run, 1)]);
+        }
+        leader.start("a", tasks(1, "1"));
+        leader.submit("a", tasks(1, "4"));
+        leader.run_for(1, Millis::from_secs(60), []);
+
+        let run = leader.run(job);
+        leader.run_for(1, Millis::from_secs(60), []);
+        assert_eq!(leader.attempts_of(run).len(), usize::from(starts), "{earlier_s:?}");
+    }
+}
+
+#[test]
+fn a_gang_without_a_known_start_leaves_the_extra_nodes_to_others() {
+    for (size, running) in [(3, 1), (4, 0)] {
+        let mut leader = TestLeader::with(&["1"; 4], &["a", "b", "small"]);
+        leader.start("a", gang(tasks(3, "1")));
+        leader.submit("b", gang(tasks(size, "1")));
+        leader.run_for(1, SECOND, []);
+        leader.submit("small", tasks(1, "1"));
+        leader.settle();
+        assert_eq!(leader.running(["small"]), [running]);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 

@@ -1,7 +1,5 @@
 //! Weights hold over time, and count only the usage that others could have had.
 
-use berth_types::job_spec::Constraint;
-
 use super::*;
 
 #[test]
@@ -26,8 +24,11 @@ fn time_is_divided_by_weight_when_capacity_cannot_be() {
         (&["4"], 9, [1, 4], [5, 5], 90),
         (&["4"], 1, [1, 4], [3, 10], 50),
     ] {
-        let tenants = [&format!("p weight={weight}"), "a parent=p", "b"];
+        let tenants = [&format!("p weight={weight}"), "a parent=p", "b", "misfit", "paused running=0"];
         let mut leader = TestLeader::with(nodes, &tenants);
+leader.submit("misfit", on_node("absent", tasks(1, "1")));
+leader.submit("paused", tasks(1, "1"));
+
         let a = leader.submit("a", tasks(999, &cpus[0].to_string()));
         let b = leader.submit("b", tasks(999, &cpus[1].to_string()));
         let [a, b] = leader.run_for(200, Millis(300), [(a, durations[0]), (b, durations[1])]);
@@ -53,10 +54,7 @@ fn a_dedicated_node_does_not_count_in_the_shared_pool() {
         node.facts.tenants.extend(is_bound.then(|| "a".to_owned()));
         leader.node(node);
 
-        let on = |node: &str, request| TaskSpec {
-            constraints: vec![Constraint::parse(&format!("name == {node}")).unwrap()],
-            ..tasks(999, request)
-        };
+        let on = |node, request| on_node(node, tasks(999, request));
         let dedicated = leader.submit("a", on("own", "8"));
         let a = leader.submit("a", on("n0", "1"));
         let b = leader.submit("b", if is_bound { tasks(999, "1") } else { on("n0", "1") });
@@ -79,4 +77,34 @@ fn old_usage_is_forgotten() {
         leader.run_for(1, SECOND, [(b, 1)]);
         assert_eq!(leader.running(["a", "b"]), running);
     }
+}
+
+#[test]
+fn an_overdue_step_goes_first_unless_its_tenant_has_its_part_or_a_backlog() {
+    for (hours, queued, rival, goes_first) in
+        [(3, 1, "b", true), (2, 1, "b", false), (3, 17, "b", false), (3, 1, "b weight=9", false)]
+    {
+        let mut leader = TestLeader::with(&["4"], &["a", rival, "c"]);
+        leader.start("a", tasks(1, "1"));
+        let running = leader.start("c", tasks(3, "1"));
+        for _ in 0..queued {
+            leader.submit("a", tasks(1, "1"));
+        }
+        leader.run_for(hours, HOUR, []);
+
+        leader.submit("b", tasks(1, "1"));
+        leader.finish(running, 1);
+        leader.settle();
+        assert_eq!(leader.running(["b"]), [u64::from(!goes_first)], "{hours} {queued} {rival}");
+    }
+}
+
+#[test]
+fn weights_hold_among_overdue_steps_in_a_small_pool() {
+    let mut leader = TestLeader::with(&["1", "99"], &["a weight=4", "b"]);
+    let old = [(); 16].map(|()| leader.submit("b", on_node("n0", tasks(1, "1"))));
+    let array = leader.submit("a", on_node("n0", tasks(99, "1")));
+    let durations: [_; 17] = std::array::from_fn(|at| (old.get(at).copied().unwrap_or(array), 1));
+    let [.., hours] = leader.run_for(40, HOUR, durations);
+    assert!((28..=34).contains(&hours), "{hours}");
 }

@@ -114,7 +114,8 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
         ..test_task("a", &[])
     };
     first.placement.max_parallel = (shape & 68 == 68).then_some(2);
-    first.placement.gang = shape & 68 == 4 && shape.is_multiple_of(2);
+    // A gang must fit on one node.
+    first.placement.gang = shape & 68 == 4 && shape.is_multiple_of(2) && shape % 5 < 3;
     let listed = Count::LengthOf { task: 0, key: "k".into() };
     let second = TaskSpec {
         count: if shape & 8 == 0 { Count::Single } else { listed },
@@ -294,7 +295,7 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         }
         Step::TestChannel => Command::TestChannel { channel: "ops".into(), tenant: String::new() },
         Step::Place(picks) => {
-            Command::Place(picks.iter().filter_map(|(task, node)| placement(cluster, *task, *node)).collect())
+            Command::Place(picks.iter().flat_map(|(task, node)| placements(cluster, *task, *node)).collect())
         }
         Step::Report { attempt, what, stale, ahead } => {
             return send_report(cluster, report(cluster, *attempt, *what, *stale, *ahead)?);
@@ -316,6 +317,18 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         }
     };
     Some(cluster.execute(command))
+}
+
+/// Like [`placement`], but places all ready tasks of a gang.
+fn placements(cluster: &Cluster, pick: u16, node: u8) -> Vec<Placement> {
+    let state = &cluster.state;
+    let Some(first) = placement(cluster, pick, node) else { return Vec::new() };
+    let queued = state.step_of(first.task).and_then(|step| state.queue_key(step));
+    let gang = queued.map(|key| state.step(key.step)).filter(|step| state.placed_together(step) > 1);
+    let Some(step) = gang else { return vec![first] };
+
+    let unopened = (step.opened..step.size).map(|index| step.task(index));
+    state.index().ready_tasks_of(step).chain(unopened).map(|task| Placement { task, ..first }).collect()
 }
 
 /// Picks a queued task or an arbitrary task handle, and an arbitrary node.
@@ -463,7 +476,7 @@ pub(crate) fn settle(cluster: &mut Cluster) {
         // Each command checks the whole state, so use as few as possible.
         for node in 0..4 {
             let steps = (0..64).take(cluster.state.index().queue().len());
-            let placements: Vec<_> = steps.filter_map(|step| placement(cluster, step, node)).collect();
+            let placements: Vec<_> = steps.flat_map(|step| placements(cluster, step, node)).collect();
             if !placements.is_empty() {
                 cluster.execute(Command::Place(placements));
             }
