@@ -250,9 +250,7 @@ pub(super) fn attempt_ended(cx: &mut Change<'_>, handle: AttemptHandle, result: 
     {
         next = TaskState::Backoff { until };
     }
-    if !matches!(next, TaskState::Ended(_)) {
-        gang::restart_gang(cx, cx.state.task(task).step);
-    }
+    gang::on_member_ended(cx, cx.state.task(task).step, &next);
     set_task_state(cx, task, next);
 }
 
@@ -338,6 +336,7 @@ fn next_task_state(
     if (!reason.is_failure() && cx.state.task_spec(step).service.is_none())
         || stop_reason(cx, step).is_some()
         || has_lost_run_dir(cx.state, step)
+        || gang::is_incomplete(cx.state, step)
         || matches!(reason, EndReason::Cancelled(_))
     {
         return TaskState::Ended(reason);
@@ -361,6 +360,7 @@ fn next_task_state(
             None => try_other_nodes(cx, handle, node, &reason),
         },
         (_, FailureSource::MissingProgram) => try_other_nodes(cx, handle, node, &reason),
+        (_, FailureSource::Task) if gang::has_disconnected_peer(cx.state, handle) => requeue_uncounted(cx, handle),
         (_, FailureSource::Task) => apply_retry_policy(cx, handle, reason),
     }
 }

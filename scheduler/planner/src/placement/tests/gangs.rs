@@ -1,6 +1,6 @@
 //! A gang stops and restarts as a unit.
 
-use berth_types::command::DrainRequest;
+use berth_types::command::{DrainRequest, RetryRun};
 
 use super::*;
 
@@ -95,4 +95,35 @@ fn a_restarting_gang_can_be_cancelled() {
     leader.apply(Command::CancelRun { run: leader.state().run(run).id, skip_finally: false });
     leader.settle();
     assert!(matches!(leader.cluster.result_of(run), Some(EndReason::Cancelled(_))));
+}
+
+#[test]
+fn an_incomplete_gang_ends_and_can_be_retried_as_a_whole() {
+    for reasons in [vec![EndReason::FailedExit(1), EndReason::NodeLost], vec![EndReason::StartFailed("no".into())]] {
+        let mut leader = TestLeader::with(&["4"], &["a"]);
+        let run = leader.start("a", gang(tasks(3, "1")));
+        for reason in &reasons {
+            leader.end(leader.attempts_of(run)[0], reason.clone());
+        }
+        leader.run_for(1, SECOND, []);
+        assert_eq!(leader.cluster.result_of(run).as_ref(), reasons.first());
+
+        let run = leader.state().run(run).id;
+        leader.apply(Command::RetryRun(RetryRun { run, from: Vec::new(), current: false, downstream: false, repair: None }));
+        assert_eq!(leader.pass(9).len(), 3);
+    }
+}
+
+#[test]
+fn a_failure_uses_no_retry_while_a_peer_is_disconnected() {
+    let mut leader = TestLeader::with(&["1"; 3], &["a"]);
+    let run = leader.start("a", gang(tasks(2, "1")));
+    let attempts = leader.attempts_of(run);
+    let node = leader.state().attempt(attempts[0]).node;
+    leader.apply(Command::MarkNodeLost { node, epoch: leader.state().node(node).epoch });
+    leader.end(attempts[1], EndReason::FailedExit(1));
+
+    leader.cluster.sleep(HOUR);
+    leader.apply(Command::Advance);
+    assert_eq!(leader.pass(9).len(), 2);
 }

@@ -440,3 +440,25 @@ fn extending_a_long_chain_does_not_search_it() {
         metered.prepare(submit(after(evil_job("new"), "j999", UpstreamResult::Succeeded), None));
     assert!(accesses < 100, "{accesses}");
 }
+
+#[test]
+fn a_large_gang_is_stopped_over_several_entries() {
+    let mut metered = Metered::new();
+    let mut spec = evil_job("gang");
+    spec.tasks[0].count = Count::Fixed(300);
+    spec.tasks[0].placement.gang = true;
+    let job = metered.register(spec);
+    let run = metered.start(job, 1);
+
+    let node = metered.node;
+    let epoch = metered.cluster.state.node(node).epoch;
+    let placements = (0..300).map(|index| Placement { task: metered.cluster.task(run, 0, index), node, epoch }).collect();
+    metered.cluster.state.limits.transitions = 1000;
+    metered.prepare(Command::Place(placements));
+    metered.cluster.state.limits.transitions = TRANSITIONS;
+
+    let first = metered.cluster.state.index.live_attempts().next().unwrap();
+    metered.end(&[first], &EndReason::NodeLost);
+    assert!(metered.settle() > 0);
+    assert_eq!(metered.cluster.state.index.stopping().len(), 299);
+}

@@ -1,7 +1,7 @@
 //! Gangs restart as a unit, and can time out while they wait for capacity (`docs/adr/0172`).
 
-use berth_types::id::{AttemptHandle, StepHandle};
-use berth_types::model::{Step, TaskState, Timer};
+use berth_types::id::{AttemptHandle, StepHandle, TaskHandle};
+use berth_types::model::{Step, StepState, TaskState, Timer};
 use berth_types::reason::EndReason;
 
 use super::{may_stop, stop_attempt};
@@ -25,6 +25,28 @@ impl State {
     }
 }
 
+/// Returns whether a step is a gang that has lost a task for good. None of its other tasks runs again, because it would
+/// wait for that one forever.
+pub(super) fn is_incomplete(state: &State, step: &Step) -> bool {
+    step.failed > 0 && state.task_spec(step).placement.gang
+}
+
+/// Returns whether another task of the same gang is on a disconnected node, which is then the likely cause of a failure.
+pub(super) fn has_disconnected_peer(state: &State, task: TaskHandle) -> bool {
+    let step = state.step(state.task(task).step);
+    state.task_spec(step).placement.gang
+        && state.nodes_of(step).any(|node| state.node(node).disconnected_since().is_some())
+}
+
+/// If the step is a gang, stops its other tasks unless the attempt of this one has produced a result.
+pub(super) fn on_member_ended(cx: &mut Change<'_>, handle: StepHandle, next: &TaskState) {
+    let TaskState::Ended(reason) = next else { return restart_gang(cx, handle) };
+    let is_abandoned = matches!(reason, EndReason::NodeLost | EndReason::Preempted | EndReason::StartFailed(_));
+    if is_abandoned && cx.state.task_spec(cx.state.step(handle)).placement.gang {
+        cx.arm(cx.now, Timer::StopGang(handle));
+    }
+}
+
 /// If the step is a gang, stops its attempts, because one of its live tasks has to run again.
 pub(super) fn restart_gang(cx: &mut Change<'_>, handle: StepHandle) {
     let step = cx.state.step(handle);
@@ -34,11 +56,24 @@ pub(super) fn restart_gang(cx: &mut Change<'_>, handle: StepHandle) {
 
     tables::steps::update(cx.state, handle, |step| step.restarting = true);
     cx.state.index.requeue(&cx.state.tables, handle);
-    stop_gang(cx, handle);
+    stop_attempts(cx, handle);
+}
+
+/// Ends the tasks of an incomplete gang, or continues to stop those of one that restarts.
+pub(crate) fn stop_gang(cx: &mut Change<'_>, handle: StepHandle) {
+    let Some(step) = cx.state.tables.steps().get(handle) else { return };
+    if step.state != StepState::Open || !is_incomplete(cx.state, step) {
+        return stop_attempts(cx, handle);
+    }
+
+    let reason = stop_reason(cx, step).unwrap_or(EndReason::Preempted);
+    if !sweep_step(cx, handle, &reason) {
+        cx.arm(cx.now, Timer::StopGang(handle));
+    }
 }
 
 /// Stops the attempts of a restarting gang. A timer resumes the work that exceeds the log entry's budget.
-pub(crate) fn stop_gang(cx: &mut Change<'_>, handle: StepHandle) {
+fn stop_attempts(cx: &mut Change<'_>, handle: StepHandle) {
     let Some(step) = cx.state.tables.steps().get(handle).filter(|step| step.restarting) else { return };
     for attempt in cx.state.stoppable_attempts(step) {
         // The attempt that caused the restart may have ended already.
@@ -64,11 +99,6 @@ pub(super) fn finish_restart(cx: &mut Change<'_>, handle: StepHandle) {
 /// Counts the failures of all tasks of a gang, including the one that is being recorded. They share one retry limit,
 /// because each failure restarts them all.
 pub(super) fn count_failures(state: &State, step: &Step) -> u32 {
-    // The gang can never be complete again.
-    if step.failed > 0 {
-        return u32::MAX;
-    }
-
     let tasks = state.index.open_tasks_of(step).map(|task| state.task(task));
     let counted: u32 = tasks.map(|task| task.attempts - task.uncounted).sum();
     counted.saturating_sub(step.live) + 1
