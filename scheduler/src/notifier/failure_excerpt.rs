@@ -97,7 +97,6 @@ impl FailureExcerpt {
         let attempt = state.attempt(handle);
         let task = state.task(attempt.task);
         let spec = state.task_spec(state.step(task.step));
-        let node = state.tables().nodes().get(attempt.node);
         let progress = state.tables().progress().get(&handle);
         FailureExcerpt {
             task: spec.name.clone(),
@@ -105,7 +104,7 @@ impl FailureExcerpt {
             reason: reason.clone(),
             note: progress.map(|progress| progress.note.clone()).unwrap_or_default(),
             attempt: attempt.number,
-            node: node.map_or_else(|| "(removed)".to_owned(), |node| node.name.clone()),
+            node: state.node_name(attempt.node).to_owned(),
             stdout: Vec::new(),
             stderr: Vec::new(),
             output_error: None,

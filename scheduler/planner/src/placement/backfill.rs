@@ -11,8 +11,8 @@ mod quota;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-use berth_state::{QuotaTree, State};
 use berth_state::quota::Quota;
+use berth_state::{QuotaTree, State};
 use berth_types::id::{NodeHandle, StepHandle, TenantHandle};
 use berth_types::model::{Reservation, ReservationKind};
 use berth_types::resources::Resources;
@@ -91,8 +91,10 @@ pub(super) struct Waiter {
 impl Hold<'_> {
     /// Returns whether the step's request counts toward the limits for a task with this timeout.
     fn withholds_quota(&self, now: Timestamp, timeout: Option<Millis>) -> bool {
-        let is_in_time = timeout.zip(self.reservation.free_at).is_some_and(|(timeout, at)| now + timeout <= at);
-        !is_in_time && (ends_soon(&self.forecast, now) || quota::is_held_at(now.since(self.reservation.since)))
+        let is_in_time =
+            timeout.zip(self.reservation.free_at).is_some_and(|(timeout, at)| now + timeout <= at);
+        !is_in_time
+            && (ends_soon(&self.forecast, now) || quota::is_held_at(now.since(self.reservation.since)))
     }
 
     /// The backfill rule: returns whether a task is expected to finish before the capacity is needed.
@@ -115,7 +117,7 @@ impl<'a> Backfill<'a> {
             blocked: Vec::new(),
             examined: BTreeMap::new(),
             searches_left: searches,
-services: OnceCell::new(),
+            services: OnceCell::new(),
             idle: OnceCell::new(),
             longest_duration: OnceCell::new(),
         }
@@ -151,8 +153,10 @@ services: OnceCell::new(),
 
     /// Returns the reservations that a task must not delay, as indexes into `holds`.
     pub(super) fn closed_to(&self, state: &State, pending: &PendingStep<'_>) -> Vec<usize> {
-let usual = history::usual_duration(state, pending.step);
-        (0..self.holds.len()).filter(|at| !self.holds[*at].admits(self.now, pending.group.timeout, usual)).collect()
+        let usual = history::usual_duration(state, pending.step);
+        (0..self.holds.len())
+            .filter(|at| !self.holds[*at].admits(self.now, pending.group.timeout, usual))
+            .collect()
     }
 
     /// Returns whether one of these nodes is reserved.
@@ -203,7 +207,7 @@ let usual = history::usual_duration(state, pending.step);
         let holds: Vec<_> = self
             .holds
             .iter_mut()
-.filter(|hold| scope.is_none() || hold.top_level_tenant == top)
+            .filter(|hold| scope.is_none() || hold.top_level_tenant == top)
             .filter(|hold| {
                 model.quotas.is_within(hold.group.tenant, scope)
                     && hold.withholds_quota(self.now, pending.group.timeout)
@@ -238,7 +242,8 @@ let usual = history::usual_duration(state, pending.step);
     /// Bounds the capacity that is held idle. A stalled reservation holds none, and neither does an ordinary backlog on
     /// other nodes, so they cannot starve the step.
     fn is_within_bounds(&self, model: &ClusterModel<'_>, group: &Group, eligible: &NodeSet) -> bool {
-        let counts = |hold: &&Hold<'_>| !hold.is_stalled && (hold.keeps_turn || hold.eligible.intersects(eligible));
+        let counts =
+            |hold: &&Hold<'_>| !hold.is_stalled && (hold.keeps_turn || hold.eligible.intersects(eligible));
         let mut reserved = Resources::NONE;
         for hold in self.holds.iter().filter(counts) {
             if hold.group.tenant == group.tenant {
@@ -318,7 +323,17 @@ let usual = history::usual_duration(state, pending.step);
         let reservation =
             Reservation { kind: ReservationKind::Waits, nodes, since, free_at: forecast.free_at };
         let top_level_tenant = model.quotas.top(group.tenant);
-Some(Hold { kind, top_level_tenant, step, group, reservation, keeps_turn, is_stalled, eligible, forecast })
+        Some(Hold {
+            kind,
+            top_level_tenant,
+            step,
+            group,
+            reservation,
+            keeps_turn,
+            is_stalled,
+            eligible,
+            forecast,
+        })
     }
 
     /// A task without a timeout is assumed to run as long as the longest recent one. It is therefore admitted only if the

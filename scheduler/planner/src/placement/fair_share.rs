@@ -158,7 +158,13 @@ impl<'a> FairQueue<'a> {
     ) -> FairQueue<'a> {
         let total = hosts.total().clone();
         let mut uncontended = contention::uncontended_usage(state, hosts);
-        let mut fair_queue = FairQueue { state, branches: Vec::new(), at_root: BinaryHeap::new(), total, overdue: BTreeMap::new() };
+        let mut fair_queue = FairQueue {
+            state,
+            branches: Vec::new(),
+            at_root: BinaryHeap::new(),
+            total,
+            overdue: BTreeMap::new(),
+        };
         let mut known = BTreeMap::new();
         let mut requests = BTreeMap::new();
         for (tenant_index, (tenant, request)) in waiting.enumerate() {
@@ -180,7 +186,7 @@ impl<'a> FairQueue<'a> {
                         uncontended: uncontended.remove(&party).unwrap_or_default(),
                         recent_us: recent_us(state, party, &fair_queue.total),
                         exceeds_fair_share: false,
-heaviest: weight,
+                        heaviest: weight,
                         parent,
                         children: BinaryHeap::new(),
                         tenant_index,
@@ -290,7 +296,9 @@ heaviest: weight,
         let share = Share::dominant(counted, &self.total, weight);
         Some(Reverse(SortKey {
             has_to_borrow,
- overdue_since: self.overdue_since(&self.branches[at], next.step, balance).unwrap_or(Timestamp::MAX),
+            overdue_since: self
+                .overdue_since(&self.branches[at], next.step, balance)
+                .unwrap_or(Timestamp::MAX),
             share,
             loses_ties: !exceeds_fair_share || balance.used == *uncontended,
             recent: Share::new(recent_us, weight),

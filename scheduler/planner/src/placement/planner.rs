@@ -125,8 +125,7 @@ impl Planner {
 
         // A new reservation of hypothetical nodes would hide the demand for them from the autoscaler.
         let searches = if self.packs_only { 0 } else { PLACEMENT_SEARCHES };
-        let pass =
-            Pass::run(&mut model, max.min(TRANSITIONS_MAX), Backfill::new(state.time(), searches));
+        let pass = Pass::run(&mut model, max.min(TRANSITIONS_MAX), Backfill::new(state.time(), searches));
         let mut cursors: BTreeMap<StepHandle, TaskCursor> = BTreeMap::new();
         let placements = pass.grants.iter().map(|grant| {
             let step = state.step(grant.step);

@@ -361,10 +361,10 @@ fn crashing_instance_holds_its_node_unless_it_is_per_node() {
 
 impl TestPool {
     fn submit_gang(&mut self, size: u32) {
-    let mut task = TaskSpec { count: Count::Fixed(size), ..test_task("work", &[]) };
-    task.placement.gang = true;
-    self.cluster.run(test_job("gang", vec![task]));
-}
+        let mut task = TaskSpec { count: Count::Fixed(size), ..test_task("work", &[]) };
+        task.placement.gang = true;
+        self.cluster.run(test_job("gang", vec![task]));
+    }
 
     fn add_pool(&mut self, name: &str, cores: u64, gpus: u64) {
         let Command::ApplyPool(mut spec) = apply_pool(name, 0, 9) else { unreachable!() };
@@ -484,4 +484,14 @@ fn a_waiting_gang_does_not_hide_other_demand() {
     pool.submit_gang(8);
     pool.submit(9, 1);
     assert_eq!(pool.after(Millis(1)), [Requested]);
+}
+
+#[test]
+fn a_straggler_does_not_fail_a_pool_that_delivers() {
+    let mut pool = TestPool::new(0, 9);
+    pool.submit(2, 4);
+    pool.after(Millis(1));
+    pool.register(4);
+    assert_eq!(pool.starting_after(START_TIMEOUT), ["p"]);
+    assert_eq!(pool.cluster.state.scale_up_error("p"), None);
 }

@@ -360,7 +360,9 @@ fn next_task_state(
             None => try_other_nodes(cx, handle, node, &reason),
         },
         (_, FailureSource::MissingProgram) => try_other_nodes(cx, handle, node, &reason),
-        (_, FailureSource::Task) if gang::has_disconnected_peer(cx.state, handle) => requeue_uncounted(cx, handle),
+        (_, FailureSource::Task) if gang::has_disconnected_peer(cx.state, handle) => {
+            requeue_uncounted(cx, handle)
+        }
         (_, FailureSource::Task) => apply_retry_policy(cx, handle, reason),
     }
 }

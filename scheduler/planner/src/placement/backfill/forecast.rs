@@ -106,7 +106,9 @@ impl<'pass> Forecaster<'pass> {
         // Of all that will be free by the shadow time, take what is released last. The rest is EASY's "extra nodes".
         let mut in_time = Vec::new();
         for (&node, occupants) in &mut occupants {
-            let times = fit_times(model, pending, node, occupants, |occupant| self.counted_end(occupant, forecast.free_at));
+            let times = fit_times(model, pending, node, occupants, |occupant| {
+                self.counted_end(occupant, forecast.free_at)
+            });
             in_time.extend(times.into_iter().filter(|at| *at <= shadow_time).map(|at| (at, node)));
         }
         in_time.sort();
@@ -219,7 +221,9 @@ impl<'pass> Forecaster<'pass> {
             times.fold(self.now, Timestamp::max)
         };
         let free_at = Some(all_fit_at(&|occupant| occupant.deadline)).filter(|at| *at < Timestamp::MAX);
-        let likely_at = all_fit_at(&|occupant| self.likely_end(occupant));
+        let shadow_time = free_at.or_else(|| {
+            self.estimated_shadow_time(pending, all_fit_at(&|occupant| self.likely_end(occupant)))
+        });
         let expected_wait = all_fit_at(&|occupant| self.expected_end(occupant)).since(self.now);
         let shadow_time =
             free_at.or_else(|| self.estimated_shadow_time(model, pending, likely_at, occupants));

@@ -12,7 +12,12 @@ use crate::placement::cluster_model::Grant;
 const RECORDS_EXAMINED: usize = 2048;
 
 /// Returns the time by which all batch attempts in the subtree of `owner` are certain to have finished, if there is one.
-pub(super) fn free_at(state: &State, owner: TenantHandle, grants: &[Grant], now: Timestamp) -> Option<Timestamp> {
+pub(super) fn free_at(
+    state: &State,
+    owner: TenantHandle,
+    grants: &[Grant],
+    now: Timestamp,
+) -> Option<Timestamp> {
     let index = state.index();
     let mut budget = RECORDS_EXAMINED;
     let mut latest = Timestamp(0);
@@ -27,7 +32,9 @@ pub(super) fn free_at(state: &State, owner: TenantHandle, grants: &[Grant], now:
             let step = state.step(step);
             for task in index.open_tasks_of(step).map(|task| state.task(task)) {
                 budget = budget.checked_sub(1)?;
-                if task.state == TaskState::Live && let Some(attempt) = task.latest_attempt() {
+                if task.state == TaskState::Live
+                    && let Some(attempt) = task.latest_attempt()
+                {
                     latest = latest.max(awaited_end(state, step, state.attempt(attempt).placed)?);
                 }
             }

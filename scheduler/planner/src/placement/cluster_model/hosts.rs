@@ -94,7 +94,12 @@ impl Hosts {
     /// Refreshes all marked nodes from the state.
     pub(in crate::placement) fn refresh(&mut self, state: &State) {
         [self.cpu, self.memory] = [CPU, MEMORY].map(|name| state.index().resources().get(name).copied());
-        let sets = self.with_requirement.len().max(self.for_class.len()).max(self.by_value.len()).max(self.capacity_of.len());
+        let sets = self
+            .with_requirement
+            .len()
+            .max(self.for_class.len())
+            .max(self.by_value.len())
+            .max(self.capacity_of.len());
         let mut needs_rebuild = self.handles.len() > 2 * state.tables().nodes().len() || sets > SETS_MAX;
         for handle in std::mem::take(&mut self.dirty) {
             if self.handles.last().is_none_or(|last| *last < handle) {
@@ -282,7 +287,12 @@ impl Hosts {
     }
 
     /// Returns the total capacity of the nodes on which a tenant could run a class.
-    pub(in crate::placement) fn capacity_for(&mut self, state: &State, tenant: TenantHandle, class: ClassHandle) -> Resources {
+    pub(in crate::placement) fn capacity_for(
+        &mut self,
+        state: &State,
+        tenant: TenantHandle,
+        class: ClassHandle,
+    ) -> Resources {
         let mut nodes = self.for_class(state, class);
         self.retain_admitting(&mut nodes, state, tenant);
         if let Some(capacity) = self.capacity_of.get(&nodes) {

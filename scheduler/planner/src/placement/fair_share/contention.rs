@@ -37,12 +37,12 @@ impl Contention {
 
 /// Returns the nodes that a tenant is waiting for.
 pub(super) fn wanted_nodes(state: &State, hosts: &mut Hosts, tenant: TenantHandle) -> NodeSet {
-        let mut nodes = NodeSet::default();
-        for step in state.contending_steps(tenant) {
-            nodes.add(&hosts.for_class(state, state.step_class(step)));
-        }
-        hosts.retain_admitting(&mut nodes, state, tenant);
-nodes
+    let mut nodes = NodeSet::default();
+    for step in state.contending_steps(tenant) {
+        nodes.add(&hosts.for_class(state, state.step_class(step)));
+    }
+    hosts.retain_admitting(&mut nodes, state, tenant);
+    nodes
 }
 
 /// Siblings that wait for the same nodes, directly or through each other.

@@ -99,7 +99,9 @@ fn a_restarting_gang_can_be_cancelled() {
 
 #[test]
 fn an_incomplete_gang_ends_and_can_be_retried_as_a_whole() {
-    for reasons in [vec![EndReason::FailedExit(1), EndReason::NodeLost], vec![EndReason::StartFailed("no".into())]] {
+    for reasons in
+        [vec![EndReason::FailedExit(1), EndReason::NodeLost], vec![EndReason::StartFailed("no".into())]]
+    {
         let mut leader = TestLeader::with(&["4"], &["a"]);
         let run = leader.start("a", gang(tasks(3, "1")));
         for reason in &reasons {
@@ -109,7 +111,13 @@ fn an_incomplete_gang_ends_and_can_be_retried_as_a_whole() {
         assert_eq!(leader.cluster.result_of(run).as_ref(), reasons.first());
 
         let run = leader.state().run(run).id;
-        leader.apply(Command::RetryRun(RetryRun { run, from: Vec::new(), current: false, downstream: false, repair: None }));
+        leader.apply(Command::RetryRun(RetryRun {
+            run,
+            from: Vec::new(),
+            current: false,
+            downstream: false,
+            repair: None,
+        }));
         assert_eq!(leader.pass(9).len(), 3);
     }
 }

@@ -26,8 +26,8 @@ fn time_is_divided_by_weight_when_capacity_cannot_be() {
     ] {
         let tenants = [&format!("p weight={weight}"), "a parent=p", "b", "misfit", "paused running=0"];
         let mut leader = TestLeader::with(nodes, &tenants);
-leader.submit("misfit", on_node("absent", tasks(1, "1")));
-leader.submit("paused", tasks(1, "1"));
+        leader.submit("misfit", on_node("absent", tasks(1, "1")));
+        leader.submit("paused", tasks(1, "1"));
 
         let a = leader.submit("a", tasks(999, &cpus[0].to_string()));
         let b = leader.submit("b", tasks(999, &cpus[1].to_string()));

@@ -452,7 +452,8 @@ fn a_large_gang_is_stopped_over_several_entries() {
 
     let node = metered.node;
     let epoch = metered.cluster.state.node(node).epoch;
-    let placements = (0..300).map(|index| Placement { task: metered.cluster.task(run, 0, index), node, epoch }).collect();
+    let placements =
+        (0..300).map(|index| Placement { task: metered.cluster.task(run, 0, index), node, epoch }).collect();
     metered.cluster.state.limits.transitions = 1000;
     metered.prepare(Command::Place(placements));
     metered.cluster.state.limits.transitions = TRANSITIONS;

@@ -5,6 +5,8 @@
 //!                └─────────────────┴──── Release ─────────────┴──> Leaving ──remove returns `off`──> Off
 //! ```
 
+use std::mem::discriminant;
+
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{DrainRequest, ProviderCall, ProviderResponse, Scale};
@@ -112,6 +114,11 @@ fn release(cx: &mut Change<'_>, name: &str, reason: String) {
         return;
     }
 
+    // One straggler is no failure of a pool that has delivered since.
+    let has_delivered = cx
+        .state
+        .pool_instances(&instance.pool)
+        .any(|(_, other)| other.requested >= instance.requested && other.registered.is_some());
     let now = cx.now;
     tables::pools::update(cx.state, &instance.pool, |pool| {
         let is_late = pool
@@ -119,7 +126,7 @@ fn release(cx: &mut Change<'_>, name: &str, reason: String) {
             .scaling
             .as_ref()
             .is_some_and(|scaling| now.since(instance.requested) >= scaling.start_timeout);
-        if instance.state.is_pending() && is_late && pool.applied <= instance.requested {
+        if instance.state.is_pending() && is_late && !has_delivered && pool.applied <= instance.requested {
             record_failure(pool, &instance, PoolFailureCause::NoNode, now);
         }
     });
@@ -127,7 +134,8 @@ fn release(cx: &mut Change<'_>, name: &str, reason: String) {
 }
 
 fn record_failure(pool: &mut Pool, instance: &Instance, cause: PoolFailureCause, now: Timestamp) {
-    let repeats = match pool.failure.as_ref().filter(|last| last.cause == cause) {
+    let repeats = match pool.failure.as_ref().filter(|last| discriminant(&last.cause) == discriminant(&cause))
+    {
         Some(last) if instance.requested <= last.at => return,
         Some(last) => last.repeats.saturating_add(1),
         None => 0,

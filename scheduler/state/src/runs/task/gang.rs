@@ -41,7 +41,8 @@ pub(super) fn has_disconnected_peer(state: &State, task: TaskHandle) -> bool {
 /// If the step is a gang, stops its other tasks unless the attempt of this one has produced a result.
 pub(super) fn on_member_ended(cx: &mut Change<'_>, handle: StepHandle, next: &TaskState) {
     let TaskState::Ended(reason) = next else { return restart_gang(cx, handle) };
-    let is_abandoned = matches!(reason, EndReason::NodeLost | EndReason::Preempted | EndReason::StartFailed(_));
+    let is_abandoned =
+        matches!(reason, EndReason::NodeLost | EndReason::Preempted | EndReason::StartFailed(_));
     if is_abandoned && cx.state.task_spec(cx.state.step(handle)).placement.gang {
         cx.arm(cx.now, Timer::StopGang(handle));
     }
