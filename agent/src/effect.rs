@@ -44,6 +44,8 @@ pub enum Effect {
     RecordState { name: String, state: State },
     /// Asks the attempt's executor to stop it.
     Stop { kind: ExecutorKind, attempt: AttemptHandle, grace: Millis },
+    /// Checks that an attempt whose disconnect timeout has expired no longer executes.
+    VerifyFrozen { kind: ExecutorKind, attempt: AttemptHandle, name: String },
     /// Records an attempt's result.
     RecordResult { name: String, attempt: AttemptHandle, end: AttemptUpdate },
     /// Records that the servers no longer track an attempt. Its executor then cleans up anything left outside
@@ -80,6 +82,8 @@ pub enum EffectResult {
     StartFailed { attempt: AttemptHandle, cause: String },
     /// The directory of a forgotten attempt could not be moved to the trash.
     RemoveFailed { attempt: AttemptHandle, forgotten: Forgotten },
+    /// [`Effect::VerifyFrozen`] has found the attempt executing.
+    NotFrozen(AttemptHandle),
     /// The result of [`Effect::SelfTest`]: an error message, or `None` on success.
     SelfTested(Option<String>),
 }

@@ -352,6 +352,10 @@ impl Executor for StagedExecutor {
         self.stager.drain_and_stop(&self.inner, attempt, grace);
     }
 
+    fn is_executing(&mut self, attempt: AttemptHandle, dir: &Path) -> bool {
+        lock(&self.inner).is_executing(attempt, dir)
+    }
+
     fn remove(&mut self, attempt: AttemptHandle) {
         if let Some(attempt) = lock(&self.stager.attempts).remove(&attempt) {
             attempt.stop.cancel();

@@ -11,6 +11,7 @@
 //! The supervisor never blocks, and depends on the journal only through the order of effects. A slow disk
 //! therefore delays starts and stops, but never lease renewal.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use berth_executors::executor::Contact;
@@ -71,6 +72,8 @@ pub struct Supervisor {
     /// What was last written to the file that shims read.
     contact: Option<Contact>,
     attempts: Attempts,
+    /// When to verify that expired attempts have been frozen.
+    freeze_checks: BTreeSet<(BootTime, AttemptHandle)>,
     reports: Reports,
     readiness: Readiness,
     session: Session,
@@ -125,6 +128,9 @@ impl Supervisor {
             Input::EffectResult(EffectResult::StartFailed { attempt, cause }) => {
                 self.on_start_failed(attempt, cause, now, &mut out)
             }
+            Input::EffectResult(EffectResult::NotFrozen(attempt)) => {
+                self.on_not_frozen(attempt, now.boot, &mut out)
+            }
             Input::EffectResult(EffectResult::SelfTested(problem)) => {
                 self.health.on_tested(problem, now.boot);
                 self.update_health();
@@ -169,12 +175,13 @@ impl Supervisor {
         let disconnect_timeout =
             self.attempts.disconnect_timeouts().next().map(|(timeout, _)| contact + timeout);
         let restart = self.attempts.backoffs().next().map(|(end, _)| end);
+        let freeze_check = self.freeze_checks.first().map(|(at, _)| *at);
         let self_test = self.health.next_wakeup();
         let in_flight = self.reports.in_flight().filter(|_| self.session.open_id().is_some());
         let resend = in_flight.map(|sent| sent + self.session.lease());
         let held = self.reports_delayed_until();
         let readiness = self.session.open_id().and(self.readiness.next_wakeup());
-        [deadline, disconnect_timeout, restart, resend, held, self_test, readiness]
+        [deadline, disconnect_timeout, freeze_check, restart, resend, held, self_test, readiness]
             .into_iter()
             .flatten()
             .fold(self.session.next_wakeup(), BootTime::min)
@@ -282,6 +289,7 @@ impl Supervisor {
     fn poll_timers(&mut self, now: Now, out: &mut Vec<Output>) {
         self.expire_attempts(now.boot, out);
         self.confirm_attempts(now.boot, out);
+        self.verify_freezes(now.boot, out);
         let due = reconcile::overdue(&self.attempts, now.boot);
         self.apply(due, now, out);
         self.end_backoffs(now, out);

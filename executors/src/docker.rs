@@ -34,7 +34,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use berth_shim::process::boot_id;
-use berth_shim::record::LogSizes;
+use berth_shim::record::{EXIT_FILE, LogSizes};
 use berth_types::id::AttemptHandle;
 use berth_types::time::Millis;
 use tokio::sync::{Notify, watch};
@@ -249,6 +249,14 @@ impl Executor for DockerExecutor {
 
     fn stop(&mut self, attempt: AttemptHandle, grace: Millis) {
         self.send(Request::Stop { attempt, grace });
+    }
+
+    fn is_executing(&mut self, _attempt: AttemptHandle, dir: &Path) -> bool {
+        let timeouts = self.shared.config.disconnect_timeouts.as_ref();
+        let record = attempt::record::ContainerRecord::find(dir).flatten();
+        let frozen =
+            timeouts.zip(record).and_then(|(timeouts, record)| timeouts.frozen_cgroups(&record.container));
+        frozen.is_none() && !dir.join(EXIT_FILE).exists()
     }
 
     fn remove(&mut self, attempt: AttemptHandle) {

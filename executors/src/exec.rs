@@ -12,7 +12,7 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use berth_shim::cgroup::CgroupSet;
 use berth_shim::process::{Process, boot_id};
 use berth_shim::project::SPARE_COPIES_DIR;
-use berth_shim::record::{LaunchSpec, LogSizes};
+use berth_shim::record::{EXIT_FILE, LaunchSpec, LogSizes, RUN_FILE, RunRecord};
 use berth_shim::supervisor::fork_server::ForkServer;
 use berth_types::id::AttemptHandle;
 use berth_types::time::Millis;
@@ -409,6 +409,11 @@ impl Executor for ExecExecutor {
     fn stop(&mut self, attempt: AttemptHandle, grace: Millis) {
         self.host.launches.stop(attempt);
         self.watcher.send(Request::Stop { attempt, grace });
+    }
+
+    fn is_executing(&mut self, _attempt: AttemptHandle, dir: &Path) -> bool {
+        let is_frozen = lost::read::<RunRecord>(dir, RUN_FILE).is_some_and(|run| run.cgroups.is_frozen());
+        !is_frozen && !dir.join(EXIT_FILE).exists()
     }
 
     fn remove(&mut self, attempt: AttemptHandle) {

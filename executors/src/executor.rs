@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 
@@ -278,6 +278,11 @@ pub trait Executor: Send {
     /// attempt ends when its last process has exited, and any that remain after `grace` are killed. A later
     /// call can only shorten the grace period. A frozen attempt does not run again. Unknown attempts are ignored.
     fn stop(&mut self, attempt: AttemptHandle, grace: Millis);
+
+    /// Returns true if the started attempt in `dir` is neither finished nor frozen.
+    fn is_executing(&mut self, _attempt: AttemptHandle, _dir: &Path) -> bool {
+        true
+    }
 
     /// Releases the resources that an attempt holds outside its directory. Called once its result has been
     /// acknowledged.

@@ -9,6 +9,7 @@
 //! their agent, and a new executor on the same world recovers it.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
@@ -73,6 +74,10 @@ impl Executor for FakeExecutor {
 
     fn stop(&mut self, attempt: AttemptHandle, _grace: Millis) {
         self.world.stop(attempt);
+    }
+
+    fn is_executing(&mut self, attempt: AttemptHandle, _dir: &Path) -> bool {
+        self.world.running().contains(&attempt) && !self.world.frozen().contains(&attempt)
     }
 
     fn remove(&mut self, attempt: AttemptHandle) {

@@ -7,7 +7,7 @@
 //! ```
 
 use std::collections::{BTreeSet, HashSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use berth_shim::cgroup::LiveUsage;
@@ -165,6 +165,10 @@ impl Executor for Runtimes {
 
     fn stop(&mut self, attempt: AttemptHandle, grace: Millis) {
         self.runtime_of(attempt).stop(attempt, grace);
+    }
+
+    fn is_executing(&mut self, attempt: AttemptHandle, dir: &Path) -> bool {
+        self.runtime_of(attempt).is_executing(attempt, dir)
     }
 
     fn remove(&mut self, attempt: AttemptHandle) {

@@ -137,6 +137,14 @@ impl<D: Disk> EffectRunner<D> {
                 }
                 Effect::RemoveUpload(upload) => self.journal.remove_upload(&upload),
                 Effect::RetainVolumes(volumes) => self.journal.retain_volumes(&volumes),
+                Effect::VerifyFrozen { kind, attempt, name } => {
+                    let dir = self.paths.dir(&name);
+                    self.with_executor(kind, |executor| {
+                        if executor.is_executing(attempt, &dir) {
+                            results.push(EffectResult::NotFrozen(attempt));
+                        }
+                    });
+                }
                 Effect::SelfTest => results.push(EffectResult::SelfTested(self.self_test())),
                 Effect::KillOrphan { kind, name } => {
                     self.with_executor(kind, |executor| executor.kill_orphan(&name))

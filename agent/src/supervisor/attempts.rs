@@ -57,7 +57,8 @@ pub struct Attempts {
     deadlines: BTreeSet<(BootTime, AttemptHandle)>,
     /// The disconnect timeouts of live attempts.
     disconnect_timeouts: BTreeSet<(Millis, AttemptHandle)>,
-    /// The live attempts whose disconnect timeout has expired, and when it did. They are in neither of the above.
+    /// The live attempts whose disconnect timeout has expired, and when it did. They are left out of
+    /// `deadlines` and `disconnect_timeouts`.
     expired: BTreeMap<AttemptHandle, BootTime>,
 }
 

@@ -6,7 +6,7 @@
 //!    └──────── a leader confirms it ─────────┘
 //! ```
 //! Shims do the freezing and thawing, because the agent may be down. They follow the contact file, which this module
-//! writes.
+//! writes. An attempt that its shim has not frozen in time is stopped.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +22,8 @@ use crate::journal::StopCause;
 
 /// Minimum interval between writes to the contact file, unless an attempt expires or is confirmed.
 const CONTACT_WRITE_INTERVAL: Millis = Millis(1_000);
+/// The time that a shim has to freeze its task. It is shorter than the node's lease, for which the servers wait too.
+const FREEZE_TIMEOUT: Millis = Millis(4_000);
 
 impl Supervisor {
     /// Marks the attempts whose disconnect timeout has expired.
@@ -50,6 +52,11 @@ impl Supervisor {
         for (handle, at) in expired {
             self.expire(handle, at, out);
         }
+
+        if self.contact.is_none() {
+            // Those that are not frozen run until the deadlines that their shims remember, which is no reason to stop them.
+            self.freeze_checks.clear();
+        }
     }
 
     fn expire(&mut self, handle: AttemptHandle, at: BootTime, out: &mut Vec<Output>) {
@@ -64,16 +71,46 @@ impl Supervisor {
                 attempt = attempt.name,
                 "the disconnect timeout has expired; freezing the attempt"
             );
+            self.freeze_checks.insert((at + FREEZE_TIMEOUT, handle));
             return;
         }
         let grace = attempt.launch.as_ref().map_or(Millis(0), |launch| launch.disconnect_grace());
         self.stop(handle, grace, StopCause::Disconnected, out);
     }
 
+    pub(super) fn verify_freezes(&mut self, now: BootTime, out: &mut Vec<Output>) {
+        while let Some(&(due, handle)) = self.freeze_checks.first()
+            && due <= now
+        {
+            self.freeze_checks.pop_first();
+            if let Some(attempt) = self.attempts.get(handle)
+                && let Some(kind) = attempt.kind()
+                && self.attempts.expired_at(handle).is_some()
+            {
+                out.push(Output::Effect(Effect::VerifyFrozen {
+                    kind,
+                    attempt: handle,
+                    name: attempt.name.clone(),
+                }));
+            }
+        }
+    }
+
+    /// Stops an expired attempt that still executes, with what is left of its grace period.
+    pub(super) fn on_not_frozen(&mut self, handle: AttemptHandle, now: BootTime, out: &mut Vec<Output>) {
+        let Some(expired) = self.attempts.expired_at(handle) else { return };
+        let Some(launch) = self.attempts.get(handle).and_then(|attempt| attempt.launch.as_ref()) else {
+            return;
+        };
+
+        let grace = (expired + launch.disconnect_grace()).since(now);
+        self.stop(handle, grace, StopCause::Disconnected, out);
+    }
+
     /// Lets the expired attempts continue that the leader still counts as live.
     ///
     /// Contact alone proves nothing, because the servers may have abandoned an attempt before it. Once the session has
-    /// delivered the full desired state, reconciliation has marked all such attempts.
+    /// delivered the full desired state, reconciliation is stopping all such attempts.
     pub(super) fn confirm_attempts(&mut self, now: BootTime, out: &mut Vec<Output>) {
         if !self.session.has_desired_state() && !is_injected(Bug::UnconfirmedThaw) {
             return;
@@ -85,7 +122,7 @@ impl Supervisor {
             // The leader's messages may have waited for this process for longer than the timeout.
             let is_recent =
                 attempt.disconnect_timeout().is_some_and(|timeout| now < self.session.contact() + timeout);
-            if is_recent && attempt.is_freezable() && !attempt.abandoned && !attempt.killing {
+            if is_recent && attempt.is_freezable() && !attempt.stopping {
                 self.thaw(handle, now.since(since), out);
             }
         }

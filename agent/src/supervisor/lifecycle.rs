@@ -163,7 +163,10 @@ impl Supervisor {
     ) {
         let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.is_live()) else { return };
         // A frozen attempt must not run again, not even to clean up, because its successor may be running.
-        let is_frozen = attempt.is_freezable() && self.attempts.expired_at(handle).is_some();
+        // One that is stopped for being disconnected may be on a node that cannot freeze, so its executor decides.
+        let is_frozen = cause != StopCause::Disconnected
+            && attempt.is_freezable()
+            && self.attempts.expired_at(handle).is_some();
         let grace = if is_frozen { Millis(0) } else { grace };
 
         attempt.span(handle).in_scope(|| tracing::debug!(?cause, grace_ms = grace.0, "stopping attempt"));
@@ -334,6 +337,9 @@ fn effective_reason(stop: Option<StopCause>, end: &AttemptResult) -> EndReason {
         // The servers do not know of this stop, and would blame the task for a start that it has interrupted.
         (Some(StopCause::AgentShutdown), EndReason::StartFailed(_) | EndReason::Cancelled(_)) => {
             EndReason::Preempted
+        }
+        (Some(StopCause::Disconnected), EndReason::StartFailed(_) | EndReason::Cancelled(_)) => {
+            EndReason::NodeLost
         }
         (_, reason @ (EndReason::StartFailed(_) | EndReason::NodeLost)) => reason.clone(),
         (None | Some(StopCause::Requested | StopCause::Cancelled | StopCause::RunTimedOut), reason) => {

@@ -118,6 +118,7 @@ impl<D: Disk> Recovery<D> {
             reported: self.journal.reported(),
             contact,
             attempts: self.attempts,
+            freeze_checks: BTreeSet::new(),
             reports: Reports::default(),
             readiness: Readiness::default(),
             session,

@@ -1,4 +1,3 @@
-use std::collections::BTreeSet;
 use std::sync::mpsc::{Receiver, sync_channel};
 
 use berth_executors::executor::Executor;

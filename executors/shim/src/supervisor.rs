@@ -270,15 +270,12 @@ impl<'a> Supervisor<'a> {
 
         if timeout.is_frozen() {
             self.frozen_since.get_or_insert_with(Instant::now);
-        } else if let Some(since) = self.frozen_since.take() {
+        } else if self.frozen_since.is_some() {
             // The write to the log may block.
             if self.watchdog.is_none() && !self.is_preparing && self.exit_status.is_none() {
                 self.watchdog = start_watchdog(self.spec, &self.termination);
             }
-            let seconds = since.elapsed().as_secs();
-            self.log(&format!(
-                "the task was frozen for {seconds}s, while its node could not reach the servers"
-            ));
+            self.record_thaw();
         }
 
         if must_stop {
@@ -289,12 +286,26 @@ impl<'a> Supervisor<'a> {
         }
     }
 
+    fn record_thaw(&mut self) {
+        let Some(since) = self.frozen_since.take() else { return };
+        let seconds = since.elapsed().as_secs();
+        self.log(&format!("the task was frozen for {seconds}s, while its node could not reach the servers"));
+    }
+
     /// Runs until the task has exited, its processes are gone and its output is in the log.
     pub(crate) fn run(&mut self) -> TaskResult {
         self.timeout = (!self.has_finished()).then(|| disconnect_timeout_of(self.spec)).flatten();
         self.event_loop(None);
-        // A frozen task cannot fail by itself.
-        self.disconnected |= self.frozen_since.is_some() && !self.termination.is_stopping();
+
+        if self.frozen_since.is_some() && !self.termination.is_stopping() {
+            if self.spec.cgroups.is_frozen() {
+                // A frozen task cannot fail by itself.
+                self.disconnected = true;
+            } else {
+                // The watchdog has thawed the task, which has finished before this thread's next check.
+                self.record_thaw();
+            }
+        }
 
         // Kill leftover processes before draining the output, so that they cannot hold the pipes open.
         if !self.leaves_slot_usable() {

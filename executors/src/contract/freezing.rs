@@ -33,6 +33,7 @@ pub fn freezes_thaws_and_kills(harness: &dyn Harness) {
     let mut run = Fixture::new(harness);
     let patient = start(&mut run, &contact, HOUR);
     let limited = start(&mut run, &contact, Millis(1));
+    assert!(run.executor.is_executing(patient.attempt, &patient.dir));
     drop(run);
 
     write_contact(clock::boot_ms());
@@ -52,6 +53,8 @@ pub fn freezes_thaws_and_kills(harness: &dyn Harness) {
         Some(Recovered::Running { .. }) | None => run.wait_ended(&limited),
     };
     assert_eq!(end.reason, EndReason::NodeLost);
+    assert!(!run.executor.is_executing(patient.attempt, &patient.dir));
+    assert!(!run.executor.is_executing(limited.attempt, &limited.dir));
 
     run.executor.stop(patient.attempt, HOUR);
     assert!(!run.wait_ended(&patient).reason.is_success());

@@ -152,7 +152,7 @@ impl Attempt {
                     self.stopped = true;
                     self.container_record(started_at).update(&self.launch.dir);
                 }
-                match self.request_stop().await {
+                match signal(&self.shared, &self.container, STOP_REQUEST).await {
                     SignalOutcome::Delivered => delivered = requested,
                     SignalOutcome::NotRunning if delivered.is_none() => {
                         (self.stopped, delivered) = (false, requested)
@@ -164,7 +164,7 @@ impl Attempt {
             let Attempt { shared, launch, container, stop_request, missed_engine, .. } = self;
             let engine = &shared.engine;
             if kill_at.is_some_and(|at| at <= Instant::now()) {
-                let killed = signal(engine, container, "SIGKILL").await != SignalOutcome::Unconfirmed;
+                let killed = signal(shared, container, "SIGKILL").await != SignalOutcome::Unconfirmed;
                 kill_at = Some(Instant::now() + if killed { KILL_INTERVAL } else { RETRY_DELAY });
             }
             match engine.inspect(container).await.inspect(|response| storage::record(launch, response)) {
@@ -187,15 +187,6 @@ impl Attempt {
                 changed = stop_request.changed() => if changed.is_err() { pending::<()>().await },
             }
         }
-    }
-
-    /// Asks the container's init to stop the task. A frozen container is killed instead.
-    async fn request_stop(&self) -> SignalOutcome {
-        let timeouts = self.shared.config.disconnect_timeouts.as_ref();
-        if timeouts.is_some_and(|timeouts| timeouts.kill_if_frozen(&self.container)) {
-            return SignalOutcome::Delivered;
-        }
-        signal(&self.shared.engine, &self.container, STOP_REQUEST).await
     }
 
     /// Inspects a killed container again, because the engine can report an OOM kill after the exit.
@@ -339,8 +330,17 @@ enum SignalOutcome {
     Unconfirmed,
 }
 
-async fn signal(engine: &engine::Engine, container: &str, signal: &str) -> SignalOutcome {
-    match engine.kill(container, signal).await {
+/// Signals a container's init. A frozen container is killed instead, and not through the engine, which with cgroup v1
+/// would thaw all of its processes after signaling only the init.
+async fn signal(shared: &Shared, container: &str, signal: &str) -> SignalOutcome {
+    if let Some(timeouts) = &shared.config.disconnect_timeouts
+        && let Some(cgroups) = timeouts.frozen_cgroups(container)
+        && cgroups.kill(Duration::ZERO).is_ok()
+    {
+        return SignalOutcome::Delivered;
+    }
+
+    match shared.engine.kill(container, signal).await {
         Ok(()) => SignalOutcome::Delivered,
         Err(engine::Error::Refused { status: 404 | 409, .. }) => SignalOutcome::NotRunning,
         Err(error) => {

@@ -4,7 +4,6 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use berth_shim::cgroup::CgroupSet;
 use berth_shim::disconnect::containers::{self, MONITOR_FLAG};
@@ -45,13 +44,10 @@ impl DisconnectConfig {
         record.write_atomically(&containers::timeout_file(&self.dir, container))
     }
 
-    /// Kills a container if it is frozen, and returns true if it was. The engine would let some of its processes run,
-    /// because with cgroup v1 it thaws them after signaling only the init.
-    pub(super) fn kill_if_frozen(&self, container: &str) -> bool {
-        let Ok(Some(record)) = ContainerTimeout::read(&containers::timeout_file(&self.dir, container)) else {
-            return false;
-        };
-        record.cgroups.is_frozen() && record.cgroups.kill(Duration::ZERO).is_ok()
+    /// Returns a container's cgroups if it is frozen.
+    pub(super) fn frozen_cgroups(&self, container: &str) -> Option<CgroupSet> {
+        let record = ContainerTimeout::read(&containers::timeout_file(&self.dir, container)).ok()??;
+        record.cgroups.is_frozen().then_some(record.cgroups)
     }
 
     /// Removes the timeout record of an exited container.

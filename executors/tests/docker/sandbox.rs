@@ -3,7 +3,7 @@
 //! The cluster tests compare ordinary images with `docker run`. These tests cover hostile images, registries and tasks.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 
@@ -193,6 +193,10 @@ impl Staged {
 }
 
 impl Executor for Staged {
+    fn is_executing(&mut self, attempt: AttemptHandle, dir: &Path) -> bool {
+        self.inner.is_executing(attempt, dir)
+    }
+
     fn kinds(&self) -> &'static [Kind] {
         self.inner.kinds()
     }

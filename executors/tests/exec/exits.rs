@@ -144,6 +144,31 @@ fn disconnect_timeout_is_enforced_without_agent() {
     }
 }
 
+/// The test takes the part of the watchdog, which may thaw a task before the shim's main loop does.
+#[test]
+fn task_that_finishes_right_after_its_thaw_succeeds() {
+    if has_cgroups().is_none() {
+        return;
+    }
+    let fixture = ExecFixture::new(Best);
+    let mut agent = fixture.start();
+    let mut launch = fixture.script("until [ -e finish ]; do sleep 0.01; done");
+    launch.contact = fixture.path().join("contact");
+    launch.params.disconnect_timeout = Some(Millis(1_000));
+    launch.params.freeze_limit = Some(Millis(600_000));
+    write_contact(&launch.contact);
+    agent.executor.start(launch.clone());
+    agent.wait_started(&launch);
+    wait_for("the freeze", || !agent.executor.is_executing(launch.attempt, &launch.dir));
+
+    fs::write(launch.dir.join("task/work/finish"), "").unwrap();
+    let in_an_hour = Contact::new(clock::boot_ms() + 3_600_000, boot_id().unwrap());
+    in_an_hour.write_atomically(&launch.contact).unwrap();
+    // The main loop may have been faster, in which case the cgroup is gone.
+    let _ = RunRecord::read(&launch.dir.join(RUN_FILE)).unwrap().unwrap().cgroups.freeze(false);
+    assert_eq!(agent.wait_ended(&launch).reason, EndReason::Succeeded);
+}
+
 #[test]
 fn reports_oom_kill_and_peak_memory() {
     if has_cgroups().is_none() {

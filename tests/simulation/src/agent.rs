@@ -47,7 +47,7 @@ pub(crate) struct Agent {
     down_since: u64,
     /// The time of the next scheduled `WorkEnds` event.
     work_scheduled: Option<u64>,
-    boots: u64,
+    pub(crate) boots: u64,
     booted: u64,
     kernel: u64,
     journals: u128,

@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
-use berth_types::command::{Command, Submit};
+use berth_types::command::{AttemptUpdate, Command, Submit};
 use berth_types::fixtures::{test_job, test_task};
-use berth_types::id::RequestId;
+use berth_types::id::{AttemptHandle, RequestId};
 use berth_types::job_spec::{Count, FakeProgram, ProgramSpec, TaskSpec};
+use berth_types::reason::EndReason;
 use berth_types::resources::CPU;
 use berth_types::time::Millis;
 
@@ -22,19 +23,29 @@ const SETTLE_MS: u64 = 4_000;
 /// Long enough for the node's lease and its disconnect timeout to expire, and for its tasks to start elsewhere.
 const PARTITION_MS: u64 = 28_000;
 const OUTAGE_MS: u64 = 15_000;
+const JOB: &str = "long";
 const TASK_DURATION: Millis = Millis(45_000);
 
 /// The steps of a cycle, in order.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) enum Outage {
     Prepare,
     IsolateNodes,
     StopServers,
+    Verify(Vec<Survivor>),
+}
+
+/// A long attempt that was on a node when the servers stopped.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Survivor {
+    agent: usize,
+    boot: u64,
+    attempt: AttemptHandle,
 }
 
 impl Simulation {
     pub(crate) fn on_outage(&mut self, step: Outage) {
-        if self.now + OUTAGE_MS > self.chaos_until {
+        if self.now + OUTAGE_MS > self.chaos_until && !matches!(step, Outage::Verify(_)) {
             return;
         }
 
@@ -42,18 +53,24 @@ impl Simulation {
         let (duration, next) = match step {
             Outage::Prepare => {
                 self.submit_request(long_run(self.now), SETTLE_MS);
-                (SETTLE_MS, Outage::IsolateNodes)
+                (2 * SETTLE_MS, Outage::IsolateNodes)
             }
             Outage::IsolateNodes => {
                 self.isolate_busiest_nodes();
-                (PARTITION_MS, Outage::StopServers)
+                (PARTITION_MS + SETTLE_MS, Outage::StopServers)
             }
             Outage::StopServers => {
                 self.stop_all_servers();
-                (OUTAGE_MS, Outage::Prepare)
+                (OUTAGE_MS, Outage::Verify(self.long_attempts()))
+            }
+            Outage::Verify(survivors) => {
+                for survivor in survivors {
+                    self.check_survived(survivor);
+                }
+                (SETTLE_MS, Outage::Prepare)
             }
         };
-        self.events.schedule(self.now + duration + SETTLE_MS, Event::Outage(next));
+        self.events.schedule(self.now + duration, Event::Outage(next));
     }
 
     /// Isolates two nodes, because another fault may reboot one of them.
@@ -64,6 +81,31 @@ impl Simulation {
             let partition = self.network.partition(Partition::Isolated(Endpoint::Agent(agent)));
             self.counts.partitions += 1;
             self.events.schedule(self.now + PARTITION_MS, Event::Heal(partition));
+        }
+    }
+
+    fn long_attempts(&self) -> Vec<Survivor> {
+        let mut survivors = Vec::new();
+        for (agent, host) in self.agents.iter().enumerate() {
+            for (attempt, known) in host.up.iter().flat_map(|process| process.supervisor.attempts().iter()) {
+                let is_long = known.launch.as_ref().is_some_and(|launch| launch.labels.job == JOB);
+                if is_long && known.is_live() && known.state.started.is_some() && known.state.stop.is_none() {
+                    survivors.push(Survivor { agent, boot: host.boots, attempt });
+                }
+            }
+        }
+        survivors
+    }
+
+    /// Checks that the outage has not cost an attempt its work, unless its host has rebooted.
+    fn check_survived(&mut self, survivor: Survivor) {
+        let host = &self.agents[survivor.agent];
+        let known = host.up.as_ref().and_then(|process| process.supervisor.attempts().get(survivor.attempt));
+        let end = known.and_then(|known| known.end.as_ref());
+        if host.boots == survivor.boot
+            && matches!(end, Some(AttemptUpdate::Ended { reason: EndReason::NodeLost, .. }))
+        {
+            self.fail(format!("an outage of the servers has killed {survivor:?}"));
         }
     }
 
@@ -90,7 +132,7 @@ fn long_run(now: u64) -> Command {
     };
     task.runtime.stop_grace = Millis(500);
 
-    let spec = test_job("long", vec![task]);
+    let spec = test_job(JOB, vec![task]);
     Command::Submit(Submit {
         tenant: spec.tenant.clone(),
         job: spec.name.clone(),

@@ -117,3 +117,15 @@ fn attempt_that_has_not_started_is_stopped() {
     harness.advance(11 * MINUTE).unwrap();
     assert!(harness.supervisor().attempts().get(FIRST).unwrap().stopping);
 }
+
+#[test]
+fn attempt_that_its_shim_has_not_frozen_is_stopped() {
+    let mut harness = after_outage(1, 10);
+    let never = Contact::new(1_000 * MINUTE, harness.boot_id.clone());
+    harness.world.write_contact(never, harness.now().boot);
+
+    harness.advance(4_999).unwrap();
+    assert_eq!(harness.world.running(), []);
+    harness.welcome().unwrap();
+    assert_eq!(harness.results(), [(1, EndReason::NodeLost)]);
+}
