@@ -36,7 +36,7 @@ fn main() -> Result<()> {
         "guarantees: Berth, with an equal part of the cluster guaranteed to each tenant, so that it preempts."
     );
     println!(
-        "EASY exact: EASY, told each job's true duration. No other column knows more than the timeouts."
+        "EASY exact: EASY, told each job's true duration. No other column is told more than the timeouts."
     );
     Ok(())
 }
