@@ -23,7 +23,9 @@ use crate::{SHIM, clock};
 /// Runs the shim as a watchdog. Followed by the directory of a fence.
 pub(crate) const WATCHDOG_FLAG: &str = "--fence";
 /// Created in the attempt's directory before its task is killed.
-pub const FENCED_FILE: &str = "fenced";
+const FENCED_FILE: &str = "fenced";
+/// Takes the place of [`FENCED_FILE`] if the disk is full or hangs. It is on tmpfs, and mirrors the paths of such attempts.
+const FENCED_FALLBACK_DIR: &str = "/run/berth-fenced";
 /// Has a directory for each running task that has held a lock. It is on tmpfs, so a hung disk delays nothing.
 const ROOT: &str = "/run/berth-fences";
 const RECORD_FILE: &str = "fence.rec";
@@ -204,16 +206,34 @@ impl FenceRecord {
             let now_ms = clock::boot_ms();
             deadline = FenceRecord::load(&dir).map_or(deadline, |record| record.deadline);
             if deadline.is_some_and(|deadline| deadline.at_ms <= now_ms) {
-                let marker = self.fence.attempt_dir.join(FENCED_FILE);
-                let (done, is_done) = sync_channel(1);
-                let _ = thread::Builder::new().spawn(move || done.send(File::create(marker).is_ok()));
-                let _ = is_done.recv_timeout(DISK_TIMEOUT);
+                mark_as_fenced(&self.fence.attempt_dir);
                 while init.signal(Signal::SIGKILL as i32).is_err() && !init.exits_within(POLL_INTERVAL) {}
                 break;
             }
         }
         let _ = fs::remove_dir_all(dir);
     }
+}
+
+/// Returns true if a fence has killed the task of the attempt in `attempt_dir`.
+pub fn was_fenced(attempt_dir: &Path) -> bool {
+    fallback_marker(attempt_dir).exists() || attempt_dir.join(FENCED_FILE).exists()
+}
+
+/// Without this mark, the agent would take the kill for a crash, and restart the task.
+fn mark_as_fenced(attempt_dir: &Path) {
+    let marker = attempt_dir.join(FENCED_FILE);
+    let (done, is_done) = sync_channel(1);
+    let _ = thread::Builder::new().spawn(move || done.send(File::create(marker).is_ok()));
+
+    if is_done.recv_timeout(DISK_TIMEOUT) != Ok(true) {
+        // The kill must go ahead even if this fails too.
+        let _ = fs::create_dir_all(fallback_marker(attempt_dir));
+    }
+}
+
+fn fallback_marker(attempt_dir: &Path) -> PathBuf {
+    Path::new(FENCED_FALLBACK_DIR).join(attempt_dir.strip_prefix("/").unwrap_or(attempt_dir))
 }
 
 impl Record for FenceRecord {
@@ -232,6 +252,20 @@ pub(crate) fn try_lock(file: File) -> io::Result<Option<File>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn kill_is_marked_even_if_the_attempt_directory_cannot_be_written() {
+        if !berth_test_support::require_root() {
+            return;
+        }
+        let parent = tempfile::tempdir().unwrap();
+        let missing = parent.path().join("attempt");
+        assert!(!was_fenced(&missing));
+
+        mark_as_fenced(&missing);
+        assert!(was_fenced(&missing));
+        fs::remove_dir_all(fallback_marker(parent.path())).unwrap();
+    }
 
     #[test]
     fn each_tenant_has_its_own_limit_on_watchdogs() {

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use berth_shim::clock;
-use berth_shim::fence::FENCED_FILE;
+use berth_shim::fence::was_fenced;
 use berth_shim::record::fsync;
 use berth_shim::record::{self, EXIT_FILE, ExitRecord, Outcome, Record};
 use berth_shim::tokens::REJECTED_OUTPUT;
@@ -38,7 +38,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         Outcome::Exited(_) | Outcome::Signaled(_) | Outcome::Disconnected => FailureSource::Task,
     };
     let mut reason = match record.outcome {
-        _ if (record.oom || record.outcome != Outcome::Exited(0)) && dir.join(FENCED_FILE).exists() => {
+        _ if (record.oom || record.outcome != Outcome::Exited(0)) && was_fenced(dir) => {
             EndReason::Fenced
         }
         // Report an OOM kill regardless of the exit code. In `a | b`, the shell succeeds even if `a` was
