@@ -38,9 +38,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         Outcome::Exited(_) | Outcome::Signaled(_) | Outcome::Disconnected => FailureSource::Task,
     };
     let mut reason = match record.outcome {
-        _ if (record.oom || record.outcome != Outcome::Exited(0)) && was_fenced(dir) => {
-            EndReason::Fenced
-        }
+        _ if (record.oom || record.outcome != Outcome::Exited(0)) && was_fenced(dir) => EndReason::Fenced,
         // Report an OOM kill regardless of the exit code. In `a | b`, the shell succeeds even if `a` was
         // OOM-killed, but the output is incomplete.
         Outcome::Exited(_) | Outcome::Signaled(_) if record.oom => EndReason::OomKilled,
