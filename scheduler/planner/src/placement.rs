@@ -21,5 +21,6 @@ mod preemption;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use backfill::Withholding;
 pub use fair_share::tenant_order;
 pub use planner::Planner;

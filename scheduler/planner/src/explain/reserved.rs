@@ -7,6 +7,8 @@ use berth_types::model::{Reservation, ReservationKind, Step};
 use berth_types::resources::Resources;
 use berth_types::time::Timestamp;
 
+use crate::placement::Withholding;
+
 /// The capacity that one step cannot use, because it is reserved for other steps or because other tenants
 /// limit how much of their guarantees they lend.
 pub(super) struct ReservedCapacity {
@@ -34,14 +36,21 @@ impl ReservedCapacity {
             free.saturating_sub(state.index().used_on(handle));
             reserved.cluster.add(&free);
         }
+
+        let withholding = Withholding::new(state, state.step(handle));
         for (other, reservation) in state.reservations().into_iter().take_while(|(other, _)| *other != handle)
         {
             let step = state.step(other);
             let request = state.request_of(step);
             let tasks = reservation.tasks(state.placed_together(step));
-            reserved.quotas.allocate(state.tenant_of_step(step), state.claim_of(step), tasks);
-            reservation.nodes.iter().for_each(|node| reserved.add(*node, request, reservation.free_at));
+            if withholding.holds_quota(reservation) {
+                reserved.quotas.allocate(state.tenant_of_step(step), state.claim_of(step), tasks);
+            }
+            if withholding.holds_nodes(reservation, request) {
+                reservation.nodes.iter().for_each(|node| reserved.add(*node, request, reservation.free_at));
+            }
         }
+
         for (other, nodes) in state.tables().kept_capacity().iter().filter(|(other, _)| **other != handle) {
             let step = state.step(*other);
             for node in nodes {

@@ -7,6 +7,7 @@
 mod forecast;
 mod history;
 mod quota;
+mod recorded;
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use super::cluster_model::demand::Group;
 use super::cluster_model::node_set::{NodeSet, Slot};
 use super::cluster_model::{ClusterModel, Grant, PendingStep};
 use forecast::{Forecast, Forecaster};
+pub(crate) use recorded::Withholding;
 
 /// The bounds of the duration that is assumed for a task without a timeout.
 const PATIENCE_MIN: Millis = Millis::from_secs(600);
@@ -46,7 +48,7 @@ pub(super) struct Backfill<'a> {
     examined: BTreeMap<TenantHandle, usize>,
     /// The number of steps without a recorded reservation for which the pass may still search.
     searches_left: usize,
-    longest_duration: OnceCell<Millis>,
+    patience: OnceCell<Millis>,
     services: OnceCell<BTreeMap<NodeHandle, Resources>>,
     /// The quota usage and capacity of the cluster if only services were running.
     idle: OnceCell<(QuotaTree, Resources)>,
@@ -89,14 +91,6 @@ pub(super) struct Waiter {
 }
 
 impl Hold<'_> {
-    /// Returns whether the step's request counts toward the limits for a task with this timeout.
-    fn withholds_quota(&self, now: Timestamp, timeout: Option<Millis>) -> bool {
-        let is_in_time =
-            timeout.zip(self.reservation.free_at).is_some_and(|(timeout, at)| now + timeout <= at);
-        !is_in_time
-            && (ends_soon(&self.forecast, now) || quota::is_held_at(now.since(self.reservation.since)))
-    }
-
     /// The backfill rule: returns whether a task is expected to finish before the capacity is needed.
     /// A start time that is certain is never put at risk for a task's `usual` duration.
     fn admits(&self, now: Timestamp, timeout: Option<Millis>, usual: Option<Millis>) -> bool {
@@ -119,7 +113,7 @@ impl<'a> Backfill<'a> {
             searches_left: searches,
             services: OnceCell::new(),
             idle: OnceCell::new(),
-            longest_duration: OnceCell::new(),
+            patience: OnceCell::new(),
         }
     }
 
@@ -210,7 +204,7 @@ impl<'a> Backfill<'a> {
             .filter(|hold| scope.is_none() || hold.top_level_tenant == top)
             .filter(|hold| {
                 model.quotas.is_within(hold.group.tenant, scope)
-                    && hold.withholds_quota(self.now, pending.group.timeout)
+                    && withholds_quota(&hold.reservation, self.now, pending.group.timeout)
             })
             .collect();
         if holds.is_empty() {
@@ -304,7 +298,7 @@ impl<'a> Backfill<'a> {
         let (forecast, is_stalled) = if kind == HoldKind::Quota {
             let free_at = limit_owner.and_then(|owner| quota::free_at(model.state, owner, grants, self.now));
             let forecast = Forecast::without_nodes(free_at);
-            let is_stalled = !ends_soon(&forecast, self.now) && !quota::is_held_at(waited);
+            let is_stalled = !ends_soon(free_at, self.now) && !quota::is_held_at(waited);
             (forecast, is_stalled)
         } else {
             self.searches_left -= usize::from(recorded.is_none());
@@ -339,12 +333,8 @@ impl<'a> Backfill<'a> {
     /// A task without a timeout is assumed to run as long as the longest recent one. It is therefore admitted only if the
     /// attempts in the way have outlasted all of those, which suggests that they may never finish.
     fn is_stalled(&self, model: &ClusterModel<'_>, forecast: &Forecast, waited: Millis) -> bool {
-        if waited < PATIENCE_MIN || ends_soon(forecast, self.now) {
-            return false;
-        }
-
-        let longest = *self.longest_duration.get_or_init(|| history::longest_recent_duration(model.state));
-        forecast.expected_wait >= longest.clamp(PATIENCE_MIN, PATIENCE_MAX)
+        may_stall(forecast.free_at, waited, self.now)
+            && forecast.expected_wait >= *self.patience.get_or_init(|| patience(model.state))
     }
 
     fn unreserved(&self, nodes: &NodeSet) -> NodeSet {
@@ -422,6 +412,21 @@ fn held_by_services(state: &State) -> BTreeMap<NodeHandle, Resources> {
 }
 
 /// Returns whether the wait is certain to end soon enough for a reservation to hold throughout.
-fn ends_soon(forecast: &Forecast, now: Timestamp) -> bool {
-    forecast.free_at.is_some_and(|at| at <= now + PATIENCE_MAX)
+fn ends_soon(free_at: Option<Timestamp>, now: Timestamp) -> bool {
+    free_at.is_some_and(|at| at <= now + PATIENCE_MAX)
+}
+
+fn may_stall(free_at: Option<Timestamp>, waited: Millis, now: Timestamp) -> bool {
+    waited >= PATIENCE_MIN && !ends_soon(free_at, now)
+}
+
+/// Returns the expected wait at which a reservation stalls.
+fn patience(state: &State) -> Millis {
+    history::longest_recent_duration(state).clamp(PATIENCE_MIN, PATIENCE_MAX)
+}
+
+/// Returns whether a reservation counts toward the limits for a task with this timeout.
+fn withholds_quota(reservation: &Reservation, now: Timestamp, timeout: Option<Millis>) -> bool {
+    let is_in_time = timeout.zip(reservation.free_at).is_some_and(|(timeout, at)| now + timeout <= at);
+    !is_in_time && (ends_soon(reservation.free_at, now) || quota::is_held_at(now.since(reservation.since)))
 }

@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use berth_state::State;
 use berth_types::encoding::hash;
+use berth_types::id::NodeHandle;
 use berth_types::model::{Reservation, Step};
 use berth_types::resources::Resources;
 use berth_types::time::{Millis, Timestamp};
@@ -55,6 +57,33 @@ struct Occupant<'a> {
     placed: Timestamp,
     /// When its timeout expires, or [`Timestamp::MAX`].
     deadline: Timestamp,
+}
+
+impl<'a> Occupant<'a> {
+    fn new(state: &'a State, step: &'a Step, placed: Timestamp, now: Timestamp) -> Option<Self> {
+        let spec = state.task_spec(step);
+        if spec.service.is_some() {
+            return None;
+        }
+
+        // An attempt that has outlasted its timeout was slow to start or is slow to stop.
+        let deadline = spec.runtime.timeout.map(|timeout| placed + timeout).filter(|at| *at >= now);
+        Some(Occupant {
+            step,
+            request: state.request_of(step),
+            placed,
+            deadline: deadline.unwrap_or(Timestamp::MAX),
+        })
+    }
+
+    /// Estimates the end of an attempt for the backfill rule. The age of one that started after the reservation is
+    /// reduced by the time that the step had waited by then. Wrong estimates therefore cannot justify more backfilling
+    /// forever: it stops once the step has waited for as long as the longest attempt runs.
+    fn expected_end(&self, since: Timestamp, now: Timestamp) -> Timestamp {
+        let age = now.since(self.placed);
+        let waited_at_start = self.placed.since(since);
+        self.deadline.min(now + Millis(age.0.saturating_sub(waited_at_start.0)))
+    }
 }
 
 /// Room for one task on a node. The one that sorts first is reserved first.
@@ -146,21 +175,7 @@ impl<'pass> Forecaster<'pass> {
 
     fn occupants<'a>(&self, model: &ClusterModel<'a>, nodes: BTreeSet<Slot>) -> Occupants<'a> {
         let state = model.state;
-        let occupant = |step: &'a Step, placed: Timestamp| {
-            let spec = state.task_spec(step);
-            if spec.service.is_some() {
-                return None;
-            }
-
-            // An attempt that has outlasted its timeout was slow to start or is slow to stop.
-            let deadline = spec.runtime.timeout.map(|timeout| placed + timeout).filter(|at| *at >= self.now);
-            Some(Occupant {
-                step,
-                request: state.request_of(step),
-                placed,
-                deadline: deadline.unwrap_or(Timestamp::MAX),
-            })
-        };
+        let occupant = |step, placed| Occupant::new(state, step, placed, self.now);
 
         let mut all = Occupants::new();
         for node in nodes {
@@ -221,10 +236,9 @@ impl<'pass> Forecaster<'pass> {
             times.fold(self.now, Timestamp::max)
         };
         let free_at = Some(all_fit_at(&|occupant| occupant.deadline)).filter(|at| *at < Timestamp::MAX);
-        let shadow_time = free_at.or_else(|| {
-            self.estimated_shadow_time(pending, all_fit_at(&|occupant| self.likely_end(occupant)))
-        });
-        let expected_wait = all_fit_at(&|occupant| self.expected_end(occupant)).since(self.now);
+        let likely_at = all_fit_at(&|occupant| self.likely_end(occupant));
+        let expected_wait =
+            all_fit_at(&|occupant| occupant.expected_end(self.since, self.now)).since(self.now);
         let shadow_time =
             free_at.or_else(|| self.estimated_shadow_time(model, pending, likely_at, occupants));
 
@@ -275,15 +289,22 @@ impl<'pass> Forecaster<'pass> {
     fn counted_end(&self, occupant: &Occupant<'_>, free_at: Option<Timestamp>) -> Timestamp {
         if free_at.is_some() { occupant.deadline } else { self.likely_end(occupant) }
     }
+}
 
-    /// Estimates the end of an attempt for the backfill rule. The age of one that started after the reservation is
-    /// reduced by the time that the step had waited by then. Wrong estimates therefore cannot justify more backfilling
-    /// forever: it stops once the step has waited for as long as the longest attempt runs.
-    fn expected_end(&self, occupant: &Occupant<'_>) -> Timestamp {
-        let age = self.now.since(occupant.placed);
-        let waited_at_start = occupant.placed.since(self.since);
-        occupant.deadline.min(self.now + Millis(age.0.saturating_sub(waited_at_start.0)))
+/// Returns what a reservation made at `since` expects to be free on a node in less than `wait`.
+pub(super) fn free_within(state: &State, node: NodeHandle, since: Timestamp, wait: Millis) -> Resources {
+    let Some(record) = state.tables().nodes().get(node) else { return Resources::NONE };
+    let now = state.time();
+
+    let mut free = record.capacity.clone();
+    for attempt in state.index().attempts_on(node) {
+        let step = state.step_of_attempt(attempt);
+        let occupant = Occupant::new(state, step, state.attempt(attempt).placed, now);
+        if occupant.is_none_or(|occupant| occupant.expected_end(since, now) >= now + wait) {
+            free.saturating_sub(state.request_of(step));
+        }
     }
+    free
 }
 
 /// Returns when each further task fits on a node if its occupants finish at `end`. The time is zero if it fits now.

@@ -28,6 +28,31 @@ fn a_timeout_is_suggested_only_if_it_helps() {
 }
 
 #[test]
+fn a_reservation_is_blamed_only_while_it_holds() {
+    for (node, tenant) in [("4", "a"), ("9", "a limit=4")] {
+        for (running, waited_s, small, holds) in [
+            (tasks(1, "1"), 599, tasks(1, "1"), true),
+            (tasks(1, "1"), 600, tasks(1, "1"), false),
+            (timeout(3600, tasks(1, "1")), 600, tasks(1, "1"), true),
+            (timeout(3600, tasks(1, "1")), 600, timeout(60, tasks(1, "1")), false),
+        ] {
+            let mut leader = TestLeader::with(&[node], &[tenant]);
+            leader.start("a", running);
+            leader.submit("a", tasks(1, "4"));
+            leader.submit("a", tasks(1, "1"));
+            leader.settle();
+            leader.cluster.sleep(Millis::from_secs(waited_s));
+
+            let small = leader.submit("a", small);
+            let reason = leader.wait_reason(small);
+            assert_eq!(reason.contains("reserved"), holds, "{tenant} {waited_s}: {reason}");
+            leader.pass(9);
+            assert_eq!(leader.attempts_of(small).is_empty(), holds, "{tenant} {waited_s}");
+        }
+    }
+}
+
+#[test]
 fn a_guarantee_is_suggested_only_if_it_is_accepted_and_helps() {
     for (tenants, helps) in [
         (["p", "b", "c"], true),
