@@ -10,6 +10,8 @@ use crate::placement::cluster_model::Grant;
 
 /// A forecast gives up after reading this many jobs, steps and tasks.
 const RECORDS_EXAMINED: usize = 2048;
+/// The longest period for which quota is held without a known end, in multiples of [`PATIENCE_MIN`].
+const PERIOD_UNITS_MAX: u64 = 128;
 
 /// Returns the time by which all batch attempts in the subtree of `owner` are certain to have finished, if there is one.
 pub(super) fn free_at(
@@ -59,12 +61,26 @@ fn awaited_end(state: &State, step: &Step, placed: Timestamp) -> Option<Timestam
 }
 
 /// Returns whether a reservation of this age holds quota although it has no known end. The attempts under the limit may
-/// never finish, so it does in every other period, and the periods double.
+/// never finish, so it does in every other period, and the periods double up to a maximum.
 pub(super) fn is_held_at(age: Millis) -> bool {
     if age < PATIENCE_MIN {
         return true;
     }
 
-    let period = 1 + (age.0 / PATIENCE_MIN.0).ilog2();
+    let units = age.0 / PATIENCE_MIN.0;
+    let doublings = units.min(PERIOD_UNITS_MAX).ilog2();
+    let period = u64::from(doublings) + (units >> doublings);
     period.is_multiple_of(2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn periods_double_but_stay_below_a_day() {
+        let held: Vec<_> = (0..5120).map(|minute| is_held_at(Millis::from_secs(60 * minute))).collect();
+        let minutes: Vec<_> = held.chunk_by(bool::eq).map(<[bool]>::len).collect();
+        assert_eq!(minutes, [10, 10, 20, 40, 80, 160, 320, 640, 1280, 1280, 1280]);
+    }
 }
