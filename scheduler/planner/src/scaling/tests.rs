@@ -495,3 +495,20 @@ fn a_straggler_does_not_fail_a_pool_that_delivers() {
     assert_eq!(pool.starting_after(START_TIMEOUT), ["p"]);
     assert_eq!(pool.cluster.state.scale_up_error("p"), None);
 }
+
+#[test]
+fn only_a_healthy_instance_clears_a_failure() {
+    for unhealthy in [None, Some("the disk is full")] {
+        let mut pool = TestPool::new(0, 9);
+        pool.submit(1, 4);
+        assert_eq!([(); 3].map(|()| pool.starting_after(START_TIMEOUT).len()), [1, 0, 1]);
+
+        let state = &pool.cluster.state;
+        let (name, _) = state.pool_instances("p").find(|(_, instance)| instance.state.is_pending()).unwrap();
+        let mut node = test_node(name);
+        node.facts = state.pool("p").unwrap().expected_facts().unwrap();
+        node.facts.unhealthy = unhealthy.map(str::to_owned);
+        pool.cluster.execute(Command::RegisterNode(node));
+        assert_eq!(pool.cluster.state.scale_up_error("p").is_some(), unhealthy.is_some(), "{unhealthy:?}");
+    }
+}

@@ -214,6 +214,7 @@ pub(in crate::cluster) fn on_instance_registered(cx: &mut Change<'_>, node: Node
         ),
     }
     let facts = NodeFacts::clone(&cx.state.node(node).facts);
+    let is_healthy = facts.unhealthy.is_none();
     tables::pools::update(cx.state, &instance.pool, |pool| {
         if instance.requested < pool.applied {
             return;
@@ -225,10 +226,10 @@ pub(in crate::cluster) fn on_instance_registered(cx: &mut Change<'_>, node: Node
             return;
         }
         let missing = pool.missing();
-        if missing.is_empty() {
-            pool.failure = None;
-        } else {
+        if !missing.is_empty() {
             record_failure(pool, &instance, PoolFailureCause::Missing(missing), now);
+        } else if is_healthy {
+            pool.failure = None;
         }
     });
 }
