@@ -37,6 +37,8 @@ const TENANT_HOLDS_MAX: usize = 4;
 const HOLDS_MAX: usize = 64;
 /// The number of one tenant's groups that a pass examines. Some of them may never fit.
 const GROUPS_EXAMINED: usize = 16;
+/// The nodes that a forecast reads grow with the gang, so it counts as one search for each this many tasks.
+const TASKS_PER_SEARCH: u32 = 256;
 
 /// The reservations of one pass.
 pub(super) struct Backfill<'a> {
@@ -46,7 +48,7 @@ pub(super) struct Backfill<'a> {
     /// cluster stays cheap.
     blocked: Vec<Blocked<'a>>,
     examined: BTreeMap<TenantHandle, usize>,
-    /// The number of steps without a recorded reservation for which the pass may still search.
+    /// The number of searches that the pass may still make for steps without a recorded reservation.
     searches_left: usize,
     patience: OnceCell<Millis>,
     services: OnceCell<BTreeMap<NodeHandle, Resources>>,
@@ -301,7 +303,11 @@ impl<'a> Backfill<'a> {
             let is_stalled = !ends_soon(free_at, self.now) && !quota::is_held_at(waited);
             (forecast, is_stalled)
         } else {
-            self.searches_left -= usize::from(recorded.is_none());
+            if recorded.is_none() {
+                let searches = group.gang_size.div_ceil(TASKS_PER_SEARCH) as usize;
+                self.searches_left = self.searches_left.saturating_sub(searches);
+            }
+
             let forecaster = Forecaster::new(model, self.now, recorded, grants);
             let forecast = forecaster.choose_nodes(model, &pending, &self.unreserved(&eligible))?;
             let is_stalled = self.is_stalled(model, &forecast, waited);

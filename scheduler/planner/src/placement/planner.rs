@@ -14,7 +14,7 @@ use super::cluster_model::hosts::Hosts;
 use super::pass::Pass;
 use super::preemption::{PreemptionPass, PreemptionState};
 
-/// The number of blocked steps for which a pass of each kind looks for a new reservation.
+/// The number of blocked steps for which a pass of each kind looks for a new reservation. A large gang counts as several.
 const PLACEMENT_SEARCHES: usize = 4;
 const PREEMPTION_SEARCHES: usize = 128;
 

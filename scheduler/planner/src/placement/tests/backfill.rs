@@ -202,6 +202,22 @@ fn a_gang_without_a_known_start_leaves_the_extra_nodes_to_others() {
     }
 }
 
+#[test]
+fn a_large_gang_leaves_further_searches_to_the_preemption_pass() {
+    for (size, request, overtaking) in [(10, "1", 0), (1000, "0.01", 1)] {
+        let mut leader = TestLeader::with(&["10", "4", "99"], &["long", "gang", "a"]);
+        leader.start("long", on_node("n0", tasks(1, "1")));
+        leader.start("a", on_node("n1", tasks(1, "1")));
+        leader.submit("gang", on_node("n0", gang(tasks(size, request))));
+        leader.submit("a", on_node("n1", tasks(1, "4")));
+        leader.submit("a", on_node("n1", tasks(2, "1")));
+        assert_eq!(leader.pass(1).len(), overtaking, "{size}");
+
+        leader.preemption_pass();
+        assert!(leader.pass(1).is_empty(), "{size}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
