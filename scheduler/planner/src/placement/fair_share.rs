@@ -2,6 +2,7 @@
 
 mod contention;
 mod overdue;
+mod private_pools;
 
 use std::borrow::Cow;
 use std::cmp::{Ordering, Reverse};
@@ -116,6 +117,8 @@ struct Branch<'a> {
     weight: u64,
     /// The current usage that no waiting rival could have had.
     uncontended: Resources,
+    /// The current usage of private pools that all their other members match, in proportion to their weights.
+    private: Resources,
     /// The dominant share of the recent usage, in microseconds of the whole cluster.
     recent_us: u64,
     /// Whether the recent usage exceeds the party's weighted part of that of its [`Rivals`].
@@ -184,6 +187,7 @@ impl<'a> FairQueue<'a> {
                         party,
                         weight,
                         uncontended: uncontended.remove(&party).unwrap_or_default(),
+                        private: Resources::NONE,
                         recent_us: recent_us(state, party, &fair_queue.total),
                         exceeds_fair_share: false,
                         heaviest: weight,
@@ -227,17 +231,23 @@ impl<'a> FairQueue<'a> {
         }
 
         for rivals in by_parent.into_values().flatten() {
-            let branches = || rivals.members.iter().map(|at| &self.branches[*at]);
-            let heaviest = branches().map(|branch| branch.weight).max().unwrap_or(0);
-            let mean = Share {
-                numerator: branches().map(|branch| u128::from(branch.recent_us)).sum(),
-                denominator: branches().map(|branch| u128::from(branch.weight)).sum(),
-            };
-            for at in rivals.members {
+            let heaviest = rivals.members.iter().map(|at| self.branches[*at].weight).max().unwrap_or(0);
+            let mean = self.mean_recent_usage(&rivals.members);
+            for &at in &rivals.members {
                 let branch = &mut self.branches[at];
                 branch.exceeds_fair_share = Share::new(branch.recent_us, branch.weight) > mean;
                 branch.heaviest = heaviest;
             }
+            self.discount_private_pools(hosts, &rivals.members, &wanted);
+        }
+    }
+
+    /// Returns the recent usage of some branches for each unit of their weight.
+    fn mean_recent_usage(&self, members: &[usize]) -> Share {
+        let branches = || members.iter().map(|at| &self.branches[*at]);
+        Share {
+            numerator: branches().map(|branch| u128::from(branch.recent_us)).sum(),
+            denominator: branches().map(|branch| u128::from(branch.weight)).sum(),
         }
     }
 
@@ -278,8 +288,16 @@ impl<'a> FairQueue<'a> {
         at: usize,
         request: Option<Next<'a>>,
     ) -> Option<Reverse<SortKey<'a>>> {
-        let Branch { party, weight, recent_us, exceeds_fair_share, ref uncontended, ref children, .. } =
-            self.branches[at];
+        let Branch {
+            party,
+            weight,
+            recent_us,
+            exceeds_fair_share,
+            ref uncontended,
+            ref private,
+            ref children,
+            ..
+        } = self.branches[at];
         let next = request.or_else(|| children.peek().map(|first| first.0.next))?;
         let balance = quotas.balance(party);
         let has_to_borrow = !balance.covers(next.request);
@@ -290,7 +308,8 @@ impl<'a> FairQueue<'a> {
         }
         let counted = used.iter().map(|(resource, amount)| {
             let guaranteed = if has_to_borrow { balance.guarantee.get(resource) } else { 0 };
-            (resource, amount.saturating_sub(guaranteed.max(uncontended.get(resource))))
+            let exempt = uncontended.get(resource).saturating_add(private.get(resource));
+            (resource, amount.saturating_sub(guaranteed.max(exempt)))
         });
 
         let share = Share::dominant(counted, &self.total, weight);

@@ -64,6 +64,32 @@ fn a_dedicated_node_does_not_count_in_the_shared_pool() {
 }
 
 #[test]
+fn a_private_pool_of_two_tenants_does_not_starve_them_in_the_shared_pool() {
+    // Three tasks of 20 CPUs cannot be divided evenly, and the odd one counts in the shared pool.
+    for (is_bound, weight, request, percent_min) in
+        [(true, 1, "8", 35), (false, 3, "8", 35), (true, 1, "20", 10)]
+    {
+        let mut leader = TestLeader::with(&["4"], &["a", "b", &format!("c weight={weight}")]);
+        let mut node = test_node("own");
+        node.facts.capacity = amounts("64");
+        if is_bound {
+            node.facts.tenants.extend(["a", "c"].map(str::to_owned));
+        }
+        leader.node(node);
+
+        let on = |node, request| on_node(node, tasks(999, request));
+        let [own_a, own_c] = ["a", "c"].map(|tenant| leader.submit(tenant, on("own", request)));
+        let a = leader.submit("a", on("n0", "1"));
+        let b = leader.submit("b", if is_bound { tasks(999, "1") } else { on("n0", "1") });
+        let [own_a, own_c, a, b] = leader.run_for(60, SECOND, [(own_a, 5), (own_c, 5), (a, 2), (b, 2)]);
+
+        let case = format!("{is_bound} {weight} {request}: {own_a} and {own_c}, {a} and {b}");
+        assert!(100 * a.min(b) / (a + b) >= percent_min, "{case}");
+        assert!((100 * own_a / (own_a + own_c)).abs_diff(100 / (1 + weight)) <= 6, "{case}");
+    }
+}
+
+#[test]
 fn old_usage_is_forgotten() {
     for (hours, running) in [(0, [0, 1]), (72, [1, 0])] {
         let mut leader = TestLeader::with(&["1"], &["a", "b"]);
