@@ -250,8 +250,14 @@ pub(super) fn attempt_ended(cx: &mut Change<'_>, handle: AttemptHandle, result: 
     {
         next = TaskState::Backoff { until };
     }
-    gang::on_member_ended(cx, cx.state.task(task).step, &next);
+
+    let step = cx.state.task(task).step;
+    let has_gang_stopped = cx.state.step(step).restarting && cx.state.step(step).live == 1;
+    gang::on_member_ended(cx, step, &next);
     set_task_state(cx, task, next);
+    if has_gang_stopped {
+        gang::judge_failure(cx, step);
+    }
 }
 
 /// Abandons a live attempt on a lost node.
@@ -300,6 +306,12 @@ fn effective_reason(cx: &mut Change<'_>, attempt: &Attempt, result: AttemptResul
     let is_service = || cx.state.task_spec(cx.state.step(cx.state.task(attempt.task).step)).service.is_some();
     match (&attempt.state, result.reason) {
         (_, EndReason::NodeLost) => EndReason::NodeLost,
+        // The host has shut down before it heard of the stop, which may be why a peer has failed.
+        (AttemptState::Stopping(_), EndReason::Preempted)
+            if gang::has_uncounted_failure(cx.state, attempt.task) =>
+        {
+            EndReason::NodeLost
+        }
         (AttemptState::Stopping(cause), reason) if result.stopped || !reason.is_success() || is_service() => {
             cause.clone()
         }
@@ -313,8 +325,12 @@ fn effective_reason(cx: &mut Change<'_>, attempt: &Attempt, result: AttemptResul
         }
         (_, EndReason::Succeeded) => EndReason::Succeeded,
         (_, reason) => {
-            let spec = cx.state.task_spec(cx.state.step(cx.state.task(attempt.task).step));
-            spec.skip_reason(&reason).filter(|_| !result.stopped).map_or(reason, EndReason::Skipped)
+            let step = cx.state.step(cx.state.task(attempt.task).step);
+            match cx.state.task_spec(step).skip_reason(&reason) {
+                Some(skip) if !result.stopped => EndReason::Skipped(skip),
+                _ if gang::is_caused_by_disconnection(cx.state, step, &reason) => EndReason::Preempted,
+                _ => reason,
+            }
         }
     }
 }
@@ -360,8 +376,8 @@ fn next_task_state(
             None => try_other_nodes(cx, handle, node, &reason),
         },
         (_, FailureSource::MissingProgram) => try_other_nodes(cx, handle, node, &reason),
-        (_, FailureSource::Task) if gang::has_disconnected_peer(cx.state, handle) => {
-            requeue_uncounted(cx, handle)
+        (_, FailureSource::Task) if gang::awaits_peers(cx.state, handle, &reason) => {
+            gang::defer_failure(cx, handle, reason)
         }
         (_, FailureSource::Task) => apply_retry_policy(cx, handle, reason),
     }

@@ -99,16 +99,12 @@ fn a_restarting_gang_can_be_cancelled() {
 
 #[test]
 fn an_incomplete_gang_ends_and_can_be_retried_as_a_whole() {
-    for reasons in
-        [vec![EndReason::FailedExit(1), EndReason::NodeLost], vec![EndReason::StartFailed("no".into())]]
-    {
+    for reason in [EndReason::FailedExit(1), EndReason::StartFailed("no".into())] {
         let mut leader = TestLeader::with(&["4"], &["a"]);
         let run = leader.start("a", gang(tasks(3, "1")));
-        for reason in &reasons {
-            leader.end(leader.attempts_of(run)[0], reason.clone());
-        }
+        leader.end(leader.attempts_of(run)[0], reason.clone());
         leader.run_for(1, SECOND, []);
-        assert_eq!(leader.cluster.result_of(run).as_ref(), reasons.first());
+        assert_eq!(leader.cluster.result_of(run), Some(reason));
 
         let run = leader.state().run(run).id;
         leader.apply(Command::RetryRun(RetryRun {
@@ -134,4 +130,22 @@ fn a_failure_uses_no_retry_while_a_peer_is_disconnected() {
     leader.cluster.sleep(HOUR);
     leader.apply(Command::Advance);
     assert_eq!(leader.pass(9).len(), 2);
+}
+
+#[test]
+fn a_failure_uses_no_retry_if_a_peer_turns_out_to_be_lost() {
+    for reason in [EndReason::NodeLost, EndReason::Preempted] {
+        let mut leader = TestLeader::with(&["1"; 3], &["a"]);
+        let run = leader.start("a", gang(tasks(3, "1")));
+        let attempts = leader.attempts_of(run);
+        leader.end(attempts[0], EndReason::FailedExit(1));
+        leader.end(attempts[1], reason);
+        leader.end(attempts[2], EndReason::FailedExit(1));
+        assert_eq!(leader.pass(9).len(), 3);
+
+        // Without a lost peer, the same failure is final.
+        leader.end(leader.attempts_of(run)[2], EndReason::FailedExit(1));
+        leader.settle();
+        assert_eq!(leader.cluster.result_of(run), Some(EndReason::FailedExit(1)));
+    }
 }

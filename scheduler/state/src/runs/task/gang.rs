@@ -1,10 +1,10 @@
 //! Gangs restart as a unit, and can time out while they wait for capacity (`docs/adr/0172`).
 
 use berth_types::id::{AttemptHandle, StepHandle, TaskHandle};
-use berth_types::model::{Step, StepState, TaskState, Timer};
+use berth_types::model::{AttemptState, Step, StepState, TaskState, Timer};
 use berth_types::reason::EndReason;
 
-use super::{may_stop, stop_attempt};
+use super::{apply_retry_policy, may_stop, requeue_uncounted, set_task_state, stop_attempt};
 use crate::State;
 use crate::runs::run::stop::stop_reason;
 use crate::runs::run::sweep_step;
@@ -31,11 +31,77 @@ pub(super) fn is_incomplete(state: &State, step: &Step) -> bool {
     step.failed > 0 && state.task_spec(step).placement.gang
 }
 
-/// Returns whether another task of the same gang is on a disconnected node, which is then the likely cause of a failure.
-pub(super) fn has_disconnected_peer(state: &State, task: TaskHandle) -> bool {
-    let step = state.step(state.task(task).step);
+/// Returns whether a task could end like this merely because a peer has disappeared.
+fn is_process_failure(reason: &EndReason) -> bool {
+    matches!(reason, EndReason::FailedExit(_) | EndReason::FailedSignal(_))
+}
+
+/// Returns whether a task of a gang has failed while another one is on a disconnected node, which is the likely cause.
+pub(super) fn is_caused_by_disconnection(state: &State, step: &Step, reason: &EndReason) -> bool {
     state.task_spec(step).placement.gang
+        && is_process_failure(reason)
         && state.nodes_of(step).any(|node| state.node(node).disconnected_since().is_some())
+}
+
+/// Returns whether the failure of a live task is left to [`judge_failure`]. A task often notices the loss of a peer
+/// before the servers do, so only the results of its peers show whether it is to blame.
+pub(super) fn awaits_peers(state: &State, task: TaskHandle, reason: &EndReason) -> bool {
+    let step = state.step(state.task(task).step);
+    let spec = state.task_spec(step);
+    spec.placement.gang && spec.flow.allow_failure.is_none() && step.live > 1 && is_process_failure(reason)
+}
+
+/// Requeues a failed task without counting the failure yet. If it has a retry left, its backoff begins now.
+pub(super) fn defer_failure(cx: &mut Change<'_>, task: TaskHandle, reason: EndReason) -> TaskState {
+    let if_counted = apply_retry_policy(cx, task, reason);
+    let requeued = requeue_uncounted(cx, task);
+    if matches!(if_counted, TaskState::Ended(_)) { requeued } else { if_counted }
+}
+
+/// Returns whether a task's gang is stopping because of a failure that [`judge_failure`] would count.
+pub(super) fn has_uncounted_failure(state: &State, task: TaskHandle) -> bool {
+    let step = state.step(state.task(task).step);
+    step.restarting && find_own_failure(state, step).is_some()
+}
+
+/// Applies the retry policy to the failure that has stopped a gang, unless one of its tasks has turned out to be lost.
+/// Call this when the last attempt of a restarting gang has ended.
+pub(super) fn judge_failure(cx: &mut Change<'_>, handle: StepHandle) {
+    let Some(step) = cx.state.tables.steps().get(handle) else { return };
+    let tolerates_failures = cx.state.task_spec(step).flow.allow_failure.is_some();
+    if tolerates_failures
+        || step.state != StepState::Open
+        || step.failed > 0
+        || stop_reason(cx, step).is_some()
+    {
+        return;
+    }
+    let Some((task, reason)) = find_own_failure(cx.state, step) else { return };
+
+    let next = apply_retry_policy(cx, task, reason);
+    tables::tasks::update(cx.state, task, |task| task.uncounted -= 1);
+    if matches!(next, TaskState::Ended(_)) {
+        set_task_state(cx, task, next);
+        stop_gang(cx, handle);
+    }
+}
+
+/// Returns the task of a stopped gang whose failure has not been counted yet, or `None` if any task was lost.
+fn find_own_failure(state: &State, step: &Step) -> Option<(TaskHandle, EndReason)> {
+    let mut failure = None;
+    for handle in state.index.open_tasks_of(step) {
+        let task = state.task(handle);
+        let attempt = state.tables.attempts().get(task.latest_attempt()?)?;
+        let AttemptState::Ended { reason, .. } = &attempt.state else { continue };
+
+        if *reason == EndReason::NodeLost {
+            return None;
+        }
+        if task.uncounted > 0 && is_process_failure(reason) {
+            failure = Some((handle, reason.clone()));
+        }
+    }
+    failure
 }
 
 /// If the step is a gang, stops its other tasks unless the attempt of this one has produced a result.
