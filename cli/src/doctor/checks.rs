@@ -8,8 +8,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::api::{
-    ExecutorKind, ExecutorStatus, Isolation, MemberRole, NodeState, NodeView, NotificationState,
-    NotificationView, PoolView, ServiceView, StatusReply,
+    ExecutorKind, ExecutorStatus, InstanceState, Isolation, MemberRole, NodeState, NodeView,
+    NotificationState, NotificationView, PoolView, ServiceView, StatusReply,
 };
 use berth_types::assignment::Discovery;
 
@@ -90,6 +90,17 @@ fn broken_pool(pool: &PoolView) -> Option<Finding> {
 
     let text = format!("the latest instance of pool {name} lacks {}", pool.missing.join(", "));
     Some(Finding::note("pool_below_shape", text, format!("fix the instances or the shape, {retry}")))
+}
+
+fn failed_termination(pool: &PoolView) -> Option<Finding> {
+    let name = &pool.spec.as_ref()?.name;
+    let mut terminating =
+        pool.instances.iter().filter(|instance| instance.state() == InstanceState::Terminating);
+    let error = terminating.find_map(|instance| instance.error.as_deref())?;
+
+    let text = format!("pool {name} cannot terminate an instance, which may still be running");
+    let remedy = format!("fix its provider (see `berth pool show {name}`)");
+    Some(Finding::problem("pool_cannot_shrink", text, remedy).with_cause(error))
 }
 
 fn not_examined(what: &str, gap: &CollectError) -> Finding {

@@ -103,6 +103,12 @@ impl DataDir {
     }
 }
 
+/// Returns true if the process that last used a data directory has released it.
+#[must_use]
+pub fn is_released(path: &Path) -> bool {
+    File::open(path.join(LOCK_FILE)).is_ok_and(|lock| lock.try_lock_shared().is_ok())
+}
+
 /// Locks the file, retrying for up to [`LOCK_TIMEOUT`].
 fn lock_with_timeout(file: &File) -> Result<(), TryLockError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;

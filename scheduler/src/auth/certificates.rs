@@ -42,9 +42,12 @@ impl NodeCredential {
     /// Checks that the certificate is neither revoked nor expired. One that is not yet valid is accepted, since
     /// that only shows that a clock was wrong, and its node needs it to get another.
     pub(crate) fn check(&self, log: &Log) -> Result<(), AuthError> {
-        match log.latest().state.certificate_status(&self.name, self.certificate.serial) {
+        let view = log.latest();
+        let has_left = || view.state.identity(&self.name).is_some_and(|identity| identity.has_left);
+        match view.state.certificate_status(&self.name, self.certificate.serial) {
             CertificateStatus::Valid if self.is_expired(log) => Err(AuthError::Expired),
             CertificateStatus::Valid => Ok(()),
+            CertificateStatus::Revoked if has_left() => Err(AuthError::Left),
             CertificateStatus::Revoked => Err(AuthError::Revoked),
             CertificateStatus::Superseded => Err(AuthError::Superseded),
             CertificateStatus::Unknown if log.is_leader() => Err(AuthError::UnknownCertificate),

@@ -78,6 +78,11 @@ pub enum AuthError {
     )]
     Revoked,
     #[error(
+        "this node has left the cluster, which revoked its certificate; reinstate it with `berth node admit NAME`, or \
+         restart its agent with a token from `berth operator join-token agent --node NAME`"
+    )]
+    Left,
+    #[error(
         "another host has a newer certificate for this node name; choose a different --name, or restart the agent \
          with a token from `berth operator join-token agent --node NAME`"
     )]
@@ -112,7 +117,7 @@ impl AuthError {
             | AuthError::Removed
             | AuthError::Expired
             | AuthError::UnknownCertificate => ErrorCode::Token,
-            AuthError::Revoked | AuthError::Superseded => ErrorCode::Revoked,
+            AuthError::Revoked | AuthError::Left | AuthError::Superseded => ErrorCode::Revoked,
             AuthError::StaleState => ErrorCode::NotLeader,
             AuthError::CutOff => ErrorCode::NoLeader,
         };

@@ -112,9 +112,14 @@ pub(crate) enum Node {
 
 impl Node {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
+        // It has its own client. The session would report an unused one as unresponsive.
+        if let Node::Leave(leave) = self {
+            return Box::pin(leave.run(session)).await;
+        }
+
         let client = session.client()?;
         match self {
-            Node::Leave(leave) => Box::pin(leave.run(session)).await,
+            Node::Leave(_) => unreachable!("handled above"),
             Node::List { pool } => {
                 let mut nodes = client.nodes().collect().await?;
                 nodes.retain(|node| pool.as_deref().is_none_or(|pool| view::pool(node) == pool));

@@ -1,12 +1,15 @@
 //! `berth node leave` (ADR 175)
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use berth_client::{Client, Config, Credentials, Identity};
+use berth_client::{Client, Config, Credentials, Error, Identity};
 use berth_daemon::config::Flag;
+use berth_daemon::datadir;
+use berth_scheduler::auth::AuthError;
 use berth_scheduler::config::KEYS;
+use berth_spec::Code;
 use berth_types::name::pluralize;
 use clap::Args;
 use serde_json::json;
@@ -22,6 +25,8 @@ use crate::session::{Session, local_socket};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time that the agent gets to upload the last output of its tasks, before its certificate is revoked.
 const LOG_UPLOAD_TIME: Duration = Duration::from_secs(3);
+/// How much sooner the cluster's clock may reach the deadline than this host's.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(crate) struct Leave {
@@ -41,8 +46,29 @@ pub(crate) struct Leave {
 
 impl Leave {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
-        let (name, client) = self.connect(session)?;
-        let unfinished_runs = self.drain(session, &client).await?;
+        let (name, data_dir, client) = self.connect(session)?;
+        let report = |status: &str| {
+            let text = format!("{}: {status}\n", berth_spec::escape(&name));
+            session.output.data(|| text, || json!({ "name": name, "removed": true }))
+        };
+
+        let started = Instant::now();
+        let unfinished_runs = match self.drain(session, &client, &data_dir).await {
+            // Only the message distinguishes this from a revoked node, which is still in the cluster.
+            Err(Error::Token(rejection)) if rejection.message.contains(&AuthError::Left.to_string()) => {
+                return report("already removed");
+            }
+            result => result?,
+        };
+
+        let deadline = self.deadline.map(DurationArg::get);
+        if unfinished_runs > 0 && !may_fail_runs(deadline, self.force, started.elapsed()) {
+            let runs = pluralize(unfinished_runs, "unfinished run");
+            let message =
+                format!("cannot leave: an earlier drain has expired, and the node has the files of {runs}");
+            let help = "ask an operator to run `berth node drain` without a deadline, or give up the files with `--deadline 0s`";
+            return Err(Failure::new(Exit::QuotaOrConflict, Code::Conflict, message).help(help));
+        }
         client.leave().await?;
 
         if unfinished_runs > 0 {
@@ -51,12 +77,11 @@ impl Leave {
                 pluralize(unfinished_runs, "unfinished run")
             ));
         }
-        let text = format!("{}: removed\n", berth_spec::escape(&name));
-        session.output.data(|| text, || json!({ "name": name, "removed": true }))
+        report("removed")
     }
 
-    /// Returns the node's name, and a client that authenticates with its certificate.
-    fn connect(&self, session: &Session) -> Result<(String, Client), Failure> {
+    /// Returns the node's name, its data directory, and a client that authenticates with its certificate.
+    fn connect(&self, session: &Session) -> Result<(String, PathBuf, Client), Failure> {
         let flags = self.data_dir.iter().map(|dir| Flag::new("agent.data_dir", "--data-dir", dir.clone()));
         let mut agent = crate::config::load(self.config.as_deref(), flags.collect())?.value.agent;
         if session.has_explicit_servers() {
@@ -76,11 +101,11 @@ impl Leave {
         let mut servers = server_addresses(&agent, Some(&keys));
         servers.retain(|server| !server.starts_with(local_socket::SCHEME));
         let client = Client::connect(Config { keys: Some(Arc::new(keys)), ..Config::new(&servers) })?;
-        Ok((name, client))
+        Ok((name, agent.data_dir.clone(), client))
     }
 
     /// Waits until the node is drained, and returns the number of runs that have missed the deadline.
-    async fn drain(&self, session: &Session, client: &Client) -> Result<u64, Failure> {
+    async fn drain(&self, session: &Session, client: &Client, data_dir: &Path) -> Result<u64, Error> {
         let mut last_reported = None;
         loop {
             match client.begin_leave(self.deadline.map(DurationArg::get), self.force).await {
@@ -97,12 +122,41 @@ impl Leave {
                     session
                         .output
                         .info(&format!("draining: {tasks}, files of {}", pluralize(progress.runs, "run")));
+                    if datadir::is_released(data_dir) {
+                        session
+                            .output
+                            .warn("the agent is not running; start it, so that the drain can finish");
+                    }
                     last_reported = Some(progress);
                 }
                 Err(error) if error.is_retryable() => session.output.warn(&Failure::from(error).summary()),
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
             sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Returns true if the command's own deadline has passed. That of an earlier drain only makes runs wait.
+fn may_fail_runs(deadline: Option<Duration>, force: bool, elapsed: Duration) -> bool {
+    deadline.map_or(force, |deadline| elapsed + CLOCK_TOLERANCE >= deadline)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_fail_only_at_the_deadline_of_the_command() {
+        for (deadline, force, expected) in
+            [(None, false, false), (None, true, true), (Some(50), true, false), (Some(10), false, true)]
+        {
+            let deadline = deadline.map(Duration::from_secs);
+            assert_eq!(
+                may_fail_runs(deadline, force, Duration::from_secs(10)),
+                expected,
+                "{deadline:?}, {force}"
+            );
         }
     }
 }

@@ -384,7 +384,28 @@ fn describe_group(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &S
     }
 }
 
-fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, class: &RequestClass) -> String {
+/// Returns the node to which a step is tied by its files or by name. No change to another node helps such a step.
+fn only_node(state: &State, step: &Step) -> Option<NodeHandle> {
+    let home = state.affinities(step).into_iter().find_map(Affinity::home);
+    home.or_else(|| {
+        let mut constraints = state.class(state.step_class(step)).constraints.iter();
+        let by_name = constraints
+            .find(|constraint| constraint.attribute == "name" && constraint.op == ConstraintOp::Equal)?;
+        state.node_named(by_name.values.first()?)
+    })
+}
+
+/// Returns true if a node's services alone leave less than `requested` of a resource.
+fn is_held_by_services(state: &State, node: &str, resource: ResourceHandle, requested: u64) -> bool {
+    let Some(node) = state.node_named(node) else { return false };
+    let steps = state.index().attempts_on(node).map(|attempt| state.step_of_attempt(attempt));
+    let services = steps.filter(|step| state.task_spec(step).service.is_some());
+    let held: u64 = services.map(|step| state.class(state.step_class(step)).resources.get(resource)).sum();
+    state.node(node).capacity.get(resource).saturating_sub(held) < requested
+}
+
+fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &Step) -> String {
+    let class = state.class(state.step_class(step));
     let node = nodes.names[0];
     match blocker {
         Blocker::OtherTenants => {

@@ -88,7 +88,7 @@ fn node_leaves_with_its_certificate_and_reimaged_host_takes_its_name() {
         check_output(&leave.output()?, 0, &["vm: removed", "1 unfinished run"])?;
         check_output(&server.local(&["node", "show", "vm"])?, 4, &[])?;
         check_output(&server.local(&["run", "wait", "pipeline"])?, 20, &[])?;
-        ensure!(String::from_utf8(leave.output()?.stderr)?.contains("revoked"));
+        check_output(&leave.output()?, 0, &["vm: already removed"])?;
 
         drop(node);
         fs::rename(&data_dir, data_dir.with_extension("old"))?;
