@@ -8,10 +8,11 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::api::{
-    ExecutorKind, ExecutorStatus, InstanceState, Isolation, MemberRole, NodeState, NodeView,
-    NotificationState, NotificationView, PoolView, ServiceView, StatusReply,
+    ExecutorKind, ExecutorStatus, InstanceState, Isolation, MemberRole, NodeState, NodeView, NotificationState,
+    NotificationView, PoolView, ServiceView, StatusReply,
 };
 use berth_types::assignment::Discovery;
+use berth_types::model::Unhealthy;
 
 use super::Finding;
 use super::survey::{CollectError, Survey};
@@ -48,6 +49,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
         certificates::check(survey, status.time_ms, &mut findings);
     }
     findings.extend(survey.pools.iter().filter_map(broken_pool));
+    findings.extend(survey.pools.iter().filter_map(failed_termination));
     findings.extend(survey.leader_services.iter().filter_map(leaderless_service));
     findings.extend(survey.errors.iter().map(|(what, gap)| not_examined(what, gap)));
     findings.sort_by_key(|finding| finding.severity);
@@ -94,8 +96,7 @@ fn broken_pool(pool: &PoolView) -> Option<Finding> {
 
 fn failed_termination(pool: &PoolView) -> Option<Finding> {
     let name = &pool.spec.as_ref()?.name;
-    let mut terminating =
-        pool.instances.iter().filter(|instance| instance.state() == InstanceState::Terminating);
+    let mut terminating = pool.instances.iter().filter(|instance| instance.state() == InstanceState::Terminating);
     let error = terminating.find_map(|instance| instance.error.as_deref())?;
 
     let text = format!("pool {name} cannot terminate an instance, which may still be running");
@@ -276,7 +277,11 @@ fn absent_nodes(nodes: &[NodeView], pools: &[PoolView], findings: &mut Vec<Findi
         .filter(|node| is_ready(node))
         .filter_map(|node| Some((&node.unhealthy.as_ref()?.text, &node.name)));
     for (reason, nodes) in group_by_key(unhealthy) {
-        let remedy = "fix the cause on the host; the node then recovers automatically";
+        let remedy = if reason == Unhealthy::SHUTTING_DOWN {
+            "wait for the host to restart; the node then recovers automatically"
+        } else {
+            "fix the cause on the host; the node then recovers automatically"
+        };
         let finding = |nodes| {
             Finding::problem("node_unhealthy", format!("unhealthy: {nodes}"), remedy).with_cause(reason)
         };

@@ -98,6 +98,14 @@ impl Survey {
         let reader = if survey.has_leader { client } else { client.with_stale_reads() };
         survey.nodes = survey.ok_or_record("the nodes", reader.nodes().collect().await);
         survey.pools = reader.pools().await.unwrap_or_default();
+        // The list omits the instances, which have the errors of failed terminations.
+        for pool in survey.pools.iter_mut().filter(|pool| pool.terminating > 0) {
+            if let Some(spec) = &pool.spec
+                && let Ok(detailed) = reader.pool(&spec.name).await
+            {
+                pool.instances = detailed.instances;
+            }
+        }
         survey.tokens = survey.ok_or_record("the tokens", reader.tokens("").await).unwrap_or_default();
         let failed =
             reader.notifications(NotificationFilter { failed_only: true, ..NotificationFilter::default() });

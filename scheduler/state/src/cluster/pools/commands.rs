@@ -53,6 +53,14 @@ pub(crate) fn delete_pool(cx: &mut Change<'_>, name: String) -> Result<Reply, Re
 
 /// Fails if the pool still has instances, because nothing would terminate them afterward.
 fn check_no_instances(cx: &Change<'_>, pool: &str) -> Result<(), Rejection> {
+    for (name, instance) in cx.state.pool_instances(pool) {
+        if let (InstanceState::Terminating, Some(error)) = (instance.state, &instance.error) {
+            return Err(Rejection::InUse(format!(
+                "pool `{pool}` cannot terminate instance `{name}`: {error}; fix its provider"
+            )));
+        }
+    }
+
     match cx.state.pool_size(pool) {
         0 => Ok(()),
         size => Err(Rejection::InUse(format!(
