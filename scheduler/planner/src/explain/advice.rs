@@ -28,8 +28,12 @@ pub(super) fn for_capacity(state: &State, handle: StepHandle, survey: &Survey<'_
     }
     let mut advice = from_pools(state, step, missing);
     advice.extend(survey.advice(state, step, !advice.is_empty()));
-    if state.placed_together(step) > 1 {
+    // Without an eligible node, a smaller gang would not start either.
+    if state.placed_together(step) > 1 && !survey.full.is_empty() {
         advice.extend(for_gang(state, handle, &survey.full, missing));
+    }
+    if advice.is_empty() && state.tables().nodes().is_empty() {
+        advice.push("add a node".to_owned());
     }
     advice.extend(guarantee(state, step, &survey.full));
     advice

@@ -4,7 +4,7 @@ use berth_state::{Affinity, State};
 use berth_types::id::{NodeHandle, ResourceHandle};
 use berth_types::job_spec::ConstraintOp;
 use berth_types::job_spec::ExecutorKind;
-use berth_types::model::{FileLocation, Node, NodeState, RequestClass, Step};
+use berth_types::model::{FileLocation, Node, NodeState, RequestClass, Step, Unhealthy};
 use berth_types::name::pluralize;
 use berth_types::resources;
 use berth_types::time::Timestamp;
@@ -121,15 +121,16 @@ impl<'a> Survey<'a> {
     /// Suggests how to make nodes eligible, easiest fix first.
     pub(super) fn advice(&self, state: &State, step: &Step, has_pool: bool) -> Vec<String> {
         let class = state.class(state.step_class(step));
-        // A volume stays on its node, so no change to another node helps.
-        let volume = state.affinities(step).into_iter().find(|tie| tie.volume.is_some());
-        if let Some(home) = volume.and_then(Affinity::home)
+        if let Some(home) = only_node(state, step)
             && let Some(node) = state.tables().nodes().get(home)
         {
+            let is_reserved = self.full.contains(&home) && state.placed_together(step) == 1;
             let found = blocker(state, home, node, class, &state.affinities(step), step)
+                .or(is_reserved.then_some((Blocker::Reserved, 0)))
                 .filter(|(found, _)| *found != Blocker::FilesElsewhere);
             let only = |nearest| Blocked { count: 1, nearest, example: node, names: vec![&node.name] };
-            return Vec::from_iter(found.map(|(found, nearest)| advice(state, found, &only(nearest), class)));
+            let by_blocker = found.map(|(found, nearest)| advice(state, found, &only(nearest), step));
+            return self.timeout_advice(state, step).into_iter().chain(by_blocker).collect();
         }
         let helpful = self.blocked.iter().rev().filter(|(blocker, _)| {
             let needs_other_node_type =
@@ -137,7 +138,7 @@ impl<'a> Survey<'a> {
             let frees_one_slot = matches!(blocker, Blocker::Full(_));
             !(needs_other_node_type && has_pool || frees_one_slot && state.placed_together(step) > 1)
         });
-        let by_blocker = helpful.map(|(blocker, nodes)| advice(state, *blocker, nodes, class));
+        let by_blocker = helpful.map(|(blocker, nodes)| advice(state, *blocker, nodes, step));
         self.timeout_advice(state, step).into_iter().chain(by_blocker).collect()
     }
 
@@ -389,8 +390,7 @@ fn only_node(state: &State, step: &Step) -> Option<NodeHandle> {
     let home = state.affinities(step).into_iter().find_map(Affinity::home);
     home.or_else(|| {
         let mut constraints = state.class(state.step_class(step)).constraints.iter();
-        let by_name = constraints
-            .find(|constraint| constraint.attribute == "name" && constraint.op == ConstraintOp::Equal)?;
+        let by_name = constraints.find(|constraint| constraint.attribute == "name" && constraint.op == ConstraintOp::Equal)?;
         state.node_named(by_name.values.first()?)
     })
 }
@@ -407,11 +407,18 @@ fn is_held_by_services(state: &State, node: &str, resource: ResourceHandle, requ
 fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &Step) -> String {
     let class = state.class(state.step_class(step));
     let node = nodes.names[0];
+    let or_add_node = if only_node(state, step).is_some() { "" } else { ", or add a node" };
     match blocker {
         Blocker::OtherTenants => {
             "ask an operator to bind a node to your tenant with `berth node bind`".to_owned()
         }
         Blocker::Lost => format!("restart the agent of node {node}"),
+        Blocker::Unhealthy if unhealthy_reason(nodes.example) == Unhealthy::SHUTTING_DOWN => {
+            format!("wait for node {node} to restart{or_add_node}")
+        }
+        Blocker::Draining if state.draining_home(step.run) == state.node_named(node) => {
+            format!("run `berth node undrain {node}`, or drain it without a deadline to let its runs finish")
+        }
         Blocker::Draining => format!("run `berth node undrain {node}`"),
         Blocker::Cordoned => format!("run `berth node uncordon {node}`"),
         Blocker::Unhealthy if state.is_frozen() => "run `berth operator resume`".to_owned(),
@@ -435,9 +442,13 @@ fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &Step) -> 
         Blocker::Full(resource) => {
             let name = state.resource_name(resource);
             let missing = resources::display(name, class.resources.get(resource) - nodes.nearest);
-            format!("free up {missing} more {name} on node {node}, or add a node")
+            let free_up = format!("free up {missing} more {name} on node {node}{or_add_node}");
+            if is_held_by_services(state, node, resource, class.resources.get(resource)) {
+                return format!("{free_up}; services hold that capacity, and they do not finish");
+            }
+            free_up
         }
-        Blocker::Reserved => "wait for the tasks that the capacity is reserved for, or add a node".to_owned(),
+        Blocker::Reserved => format!("wait for the tasks that the capacity is reserved for{or_add_node}"),
     }
 }
 

@@ -47,6 +47,15 @@ fn suggests_guarantee_only_for_borrowed_resources() {
 }
 
 #[test]
+fn other_nodes_do_not_help_a_task_that_names_its_node() {
+    let mut cluster = cluster(TenantPolicy::default(), guaranteed(4), task(4, 1));
+    cluster.execute(Command::RegisterNode(test_node("idle")));
+
+    let named = TaskSpec { constraints: vec![Constraint::parse("name == n").unwrap()], ..task(1, 1) };
+    assert_eq!(explain(cluster, named).1.advice, ["free up 1 more cpu on node n"]);
+}
+
+#[test]
 fn oversized_gang_needs_more_nodes() {
     let mut gang = TaskSpec { count: Count::Fixed(5), ..task(1, 1) };
     gang.placement.gang = true;
