@@ -16,7 +16,7 @@ use berth_planner::explain::AWAITING_RESUME;
 use berth_proto::convert::status::detail;
 use berth_proto::v1::operator_server::Operator;
 use berth_proto::v1::{self, AlarmKind, ErrorCode, MemberRole};
-use berth_raft::driver::{self, ChangeError, ChangeRequest};
+use berth_raft::driver::{self, ChangeError, ChangeRequest, TransferError};
 use berth_raft::membership::{MemberId, Suffrage};
 use berth_state::State;
 use berth_types::command::{Command, RetentionUpdate};
@@ -150,9 +150,14 @@ impl Operator for Api {
         let Subsystems { log, .. } = admitted.server;
         if log.is_leader() && request.id == log.node().identity().member {
             // Transfer leadership and redirect the client, so that the next leader removes this member.
-            let transferred = log.node().transfer_leadership(None).await;
-            transferred.map_err(|error| error_status(ErrorCode::Membership, error.to_string()))?;
-            return Err(failed(&log.not_leader().await));
+            return Err(match log.node().transfer_leadership(None).await {
+                Err(error @ TransferError::NoSuccessor) => {
+                    error_status(ErrorCode::Membership, error.to_string())
+                }
+                Ok(_) | Err(TransferError::NotLeader { .. } | TransferError::Stopped) => {
+                    failed(&log.not_leader().await)
+                }
+            });
         }
         if log.manages_membership() && admitted.server.blobs.depends_on(request.id).await {
             let message = format!(
