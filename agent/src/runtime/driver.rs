@@ -38,11 +38,11 @@ mod cleanup;
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
 /// The limits when the host shuts down. They fit into `TimeoutStopSec` of the packaged systemd unit.
 const HOST_SHUTDOWN: StopLimits =
-    StopLimits { grace_max: Millis::from_secs(60), timeout: Duration::from_secs(100) };
+    StopLimits { grace_max: Millis::from_secs(60), kill_after: Duration::from_secs(95) };
 /// The limits for [`Config::stop_tasks_on_exit`].
 const AGENT_EXIT: StopLimits =
-    StopLimits { grace_max: Millis::from_secs(5), timeout: Duration::from_secs(8) };
-/// Maximum time to wait at shutdown for the leader to acknowledge the final status reports.
+    StopLimits { grace_max: Millis::from_secs(5), kill_after: Duration::from_secs(6) };
+/// Maximum time to wait at shutdown for killed attempts to exit, and for the leader to acknowledge the final reports.
 const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long it may take to stop all attempts.

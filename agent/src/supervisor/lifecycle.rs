@@ -335,9 +335,6 @@ fn effective_reason(stop: Option<StopCause>, end: &AttemptResult) -> EndReason {
         // A shutdown also makes tasks fail by interrupting their start, or by stopping a neighbor that they need.
         (Some(StopCause::AgentShutdown), reason) if !reason.is_success() => EndReason::Preempted,
         // The servers do not know of this stop, and would blame the task for a start that it has interrupted.
-        (Some(StopCause::AgentShutdown), EndReason::StartFailed(_) | EndReason::Cancelled(_)) => {
-            EndReason::Preempted
-        }
         (Some(StopCause::Disconnected), EndReason::StartFailed(_) | EndReason::Cancelled(_)) => {
             EndReason::NodeLost
         }

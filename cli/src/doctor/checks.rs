@@ -8,8 +8,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::api::{
-    ExecutorKind, ExecutorStatus, InstanceState, Isolation, MemberRole, NodeState, NodeView, NotificationState,
-    NotificationView, PoolView, ServiceView, StatusReply,
+    ExecutorKind, ExecutorStatus, InstanceState, Isolation, MemberRole, NodeState, NodeView,
+    NotificationState, NotificationView, PoolView, ServiceView, StatusReply,
 };
 use berth_types::assignment::Discovery;
 use berth_types::model::Unhealthy;
@@ -96,7 +96,8 @@ fn broken_pool(pool: &PoolView) -> Option<Finding> {
 
 fn failed_termination(pool: &PoolView) -> Option<Finding> {
     let name = &pool.spec.as_ref()?.name;
-    let mut terminating = pool.instances.iter().filter(|instance| instance.state() == InstanceState::Terminating);
+    let mut terminating =
+        pool.instances.iter().filter(|instance| instance.state() == InstanceState::Terminating);
     let error = terminating.find_map(|instance| instance.error.as_deref())?;
 
     let text = format!("pool {name} cannot terminate an instance, which may still be running");

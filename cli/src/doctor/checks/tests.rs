@@ -1,6 +1,6 @@
 use berth_client::api::{
-    AlarmKind, CertificateView, DrainView, ExecutorStatus, InstanceView, MemberView, NodeBinding, NodeFacts, NodeRelease,
-    PoolSpec, Release, RetentionView, Scaling, ServiceInstanceView, TokenView, UnhealthyView,
+    AlarmKind, CertificateView, DrainView, ExecutorStatus, InstanceView, MemberView, NodeBinding, NodeFacts,
+    NodeRelease, PoolSpec, Release, RetentionView, Scaling, ServiceInstanceView, TokenView, UnhealthyView,
     UpgradeStatusReply,
 };
 
@@ -230,7 +230,8 @@ fn notes_come_after_problems() {
 fn reports_an_instance_that_cannot_be_terminated() {
     for (error, check) in [(Some("token expired"), "pool_cannot_shrink"), (None, "")] {
         let state = InstanceState::Terminating.into();
-        let instances = vec![InstanceView { state, error: error.map(str::to_owned), ..InstanceView::default() }];
+        let instances =
+            vec![InstanceView { state, error: error.map(str::to_owned), ..InstanceView::default() }];
         let pool = PoolView { spec: Some(PoolSpec::default()), instances, ..PoolView::default() };
         assert_eq!(checks(|survey| survey.pools.push(pool)), check);
     }

@@ -390,7 +390,8 @@ fn only_node(state: &State, step: &Step) -> Option<NodeHandle> {
     let home = state.affinities(step).into_iter().find_map(Affinity::home);
     home.or_else(|| {
         let mut constraints = state.class(state.step_class(step)).constraints.iter();
-        let by_name = constraints.find(|constraint| constraint.attribute == "name" && constraint.op == ConstraintOp::Equal)?;
+        let by_name = constraints
+            .find(|constraint| constraint.attribute == "name" && constraint.op == ConstraintOp::Equal)?;
         state.node_named(by_name.values.first()?)
     })
 }

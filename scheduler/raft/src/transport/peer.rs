@@ -141,8 +141,7 @@ impl Link {
     /// Connects to `address` and verifies that the peer is there, which makes it the peer's preferred address.
     async fn handshake(&self, address: &str, timeout: Duration) -> Result<PeerClient<Channel>, LinkError> {
         // An unanswered ping must not end a slow handshake before its timeout does.
-        let endpoint =
-            endpoint(address)?.keep_alive_timeout(timeout.saturating_sub(KEEPALIVE).max(KEEPALIVE));
+        let endpoint = endpoint(address)?.keep_alive_timeout(timeout.max(PING_TIMEOUT));
         let exchange = async {
             let mut client = client(endpoint.connect_with_connector(self.shared.connector.clone()).await?);
             let identity = Some(self.shared.own.clone());

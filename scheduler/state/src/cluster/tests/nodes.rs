@@ -311,3 +311,23 @@ fn draining_node_accepts_tasks_of_its_runs_until_the_deadline() {
     cluster.execute(Command::DrainNode { node: "n1".into(), drain: None });
     assert!(cluster.place(task, node).is_some());
 }
+
+#[test]
+fn shutdown_stops_attempts_like_a_drain_and_ends_with_the_next_registration() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n1");
+    let task = pin_task_to(&mut cluster, node);
+    let attempt = cluster.place(task, node).unwrap();
+
+    for (problem, keeps_running) in [("the disk is full", true), (Unhealthy::SHUTTING_DOWN, false)] {
+        let mut registration = test_node("n1");
+        registration.facts.unhealthy = Some(problem.to_owned());
+        cluster.execute(Command::RegisterNode(registration));
+        assert_eq!(cluster.is_stoppable(attempt), keeps_running);
+    }
+
+    cluster.end(attempt, EndReason::FailedExit(1));
+    assert_eq!(cluster.place(task, node), None);
+    cluster.node("n1");
+    assert!(cluster.place(task, node).is_some());
+}
