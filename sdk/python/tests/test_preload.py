@@ -44,7 +44,10 @@ def run(directory: Path, options: str, is_forked: bool) -> subprocess.CompletedP
     flows = FLOWS.replace("OPTIONS", options).replace("IS_FORKED", str(is_forked))
     write(directory, {"flows.py": flows, "own.py": ""})
     command = [os.path.join(os.environ["BERTH_TEST_PROGRAMS"], "berth"), "dev", "--run", "flows.py"]
-    return subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=300)
+
+    # Loading the file needs this environment's NumPy.
+    env = {**os.environ, "PATH": os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]])}
+    return subprocess.run(command, cwd=directory, env=env, capture_output=True, text=True, timeout=300)
 
 
 needs_sandbox = pytest.mark.skipif(os.geteuid() != 0, reason="not every host has rootless sandboxes")
