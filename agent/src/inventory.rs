@@ -92,6 +92,7 @@ impl Inventory {
             run_dirs: self.run_dirs.display().to_string(),
             shared: self.shared.clone(),
             unhealthy: disk_shortage(&self.data_dir),
+            shutting_down: false,
             over_disk_quota: BTreeMap::new(),
             tenants: BTreeSet::new(),
         }

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use berth_executors::executor::Contact;
 use berth_types::id::{AttemptHandle, JournalId};
 use berth_types::job_spec::ExecutorKind;
-use berth_types::model::{NodeFacts, Unhealthy};
+use berth_types::model::NodeFacts;
 use berth_types::time::Millis;
 
 pub(crate) use disk_quota::DiskUsers;
@@ -322,7 +322,8 @@ impl Supervisor {
     /// accept work.
     fn update_health(&mut self) {
         if self.stopping {
-            self.config.facts.unhealthy = Some(Unhealthy::SHUTTING_DOWN.to_owned());
+            self.config.facts.unhealthy = Some("it is shutting down".to_owned());
+            self.config.facts.shutting_down = true;
             self.facts_sent = false;
             return;
         }

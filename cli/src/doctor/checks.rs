@@ -12,7 +12,6 @@ use berth_client::api::{
     NotificationState, NotificationView, PoolView, ServiceView, StatusReply,
 };
 use berth_types::assignment::Discovery;
-use berth_types::model::Unhealthy;
 
 use super::Finding;
 use super::survey::{CollectError, Survey};
@@ -273,12 +272,12 @@ fn absent_nodes(nodes: &[NodeView], pools: &[PoolView], findings: &mut Vec<Findi
             "run `berth node undrain NODE` to make a node schedulable again",
         ));
     }
-    let unhealthy = nodes
-        .iter()
-        .filter(|node| is_ready(node))
-        .filter_map(|node| Some((&node.unhealthy.as_ref()?.text, &node.name)));
-    for (reason, nodes) in group_by_key(unhealthy) {
-        let remedy = if reason == Unhealthy::SHUTTING_DOWN {
+    let unhealthy = nodes.iter().filter(|node| is_ready(node)).filter_map(|node| {
+        let shutting_down = node.facts.as_ref().is_some_and(|facts| facts.shutting_down);
+        Some(((&node.unhealthy.as_ref()?.text, shutting_down), &node.name))
+    });
+    for ((reason, shutting_down), nodes) in group_by_key(unhealthy) {
+        let remedy = if shutting_down {
             "wait for the host to restart; the node then recovers automatically"
         } else {
             "fix the cause on the host; the node then recovers automatically"

@@ -193,6 +193,7 @@ mod tests {
             run_dirs: "/srv/berth/runs".into(),
             shared: None,
             unhealthy: None,
+            shutting_down: false,
         };
         let drain = DrainView {
             awaits_runs: false,

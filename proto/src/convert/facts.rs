@@ -66,6 +66,7 @@ pub fn from_proto(facts: v1::NodeFacts) -> Result<NodeFacts, Error> {
         run_dirs: facts.run_dirs,
         shared: facts.shared,
         unhealthy: facts.unhealthy,
+        shutting_down: facts.shutting_down,
         over_disk_quota: facts.over_disk_quota,
         tenants: BTreeSet::new(),
     })
@@ -88,6 +89,7 @@ pub fn to_proto(facts: &NodeFacts) -> v1::NodeFacts {
         run_dirs: facts.run_dirs.clone(),
         shared: facts.shared.clone(),
         unhealthy: facts.unhealthy.clone(),
+        shutting_down: facts.shutting_down,
         over_disk_quota: facts.over_disk_quota.clone(),
     }
 }

@@ -447,6 +447,7 @@ pub(crate) fn facts() -> impl Strategy<Value = NodeFacts> {
             executors,
             run_dirs,
             shared,
+            shutting_down: unhealthy.is_some(),
             unhealthy,
             over_disk_quota: [("acme".to_owned(), "too much".to_owned())].into(),
             tenants: [].into(),

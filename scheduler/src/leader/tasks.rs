@@ -9,7 +9,7 @@ use berth_state::{State, control, due};
 use berth_types::command::event::StateEvent;
 use berth_types::command::{Command, Fire, TRANSITIONS_MAX};
 use berth_types::id::NodeHandle;
-use berth_types::model::{NodeState, Unhealthy};
+use berth_types::model::NodeState;
 use berth_types::time::{Millis, Timestamp};
 
 use super::calendar::SharedCalendar;
@@ -373,7 +373,7 @@ fn is_advance_due(state: &State, now: Now) -> bool {
 fn log_health_change(state: &State, node: NodeHandle) {
     let Some(record) = state.tables().nodes().get(node) else { return };
     match &record.unhealthy {
-        Some(unhealthy) if unhealthy.text == Unhealthy::SHUTTING_DOWN => {
+        Some(_) if record.facts.shutting_down => {
             tracing::info!(node.id = node.0, node = record.name, "node is shutting down");
         }
         Some(unhealthy) => {

@@ -153,6 +153,7 @@ impl Agent {
             run_dirs: "/runs".to_owned(),
             shared: None,
             unhealthy: None,
+            shutting_down: false,
             over_disk_quota: [].into(),
             tenants: [].into(),
         }

@@ -12,7 +12,6 @@ use berth_client::{Client, Config, Error, LogQuery, LogStream, TaskFilter};
 use berth_daemon::tasks::Tasks;
 use berth_daemon::{shutdown, telemetry};
 use berth_executors::policy::{Grant, PortRange, Tenants};
-use berth_types::model::Unhealthy;
 use berth_web::{Listener, LoginMethods};
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, future};
@@ -243,12 +242,7 @@ async fn wait_until_ready(client: &Client, node: &str) -> Result<(), Failure> {
     let started = tokio::time::Instant::now();
     loop {
         let reason = match client.node(node).await {
-            Ok(view)
-                if view
-                    .unhealthy
-                    .as_ref()
-                    .is_some_and(|unhealthy| unhealthy.text == Unhealthy::SHUTTING_DOWN) =>
-            {
+            Ok(view) if view.facts.as_ref().is_some_and(|facts| facts.shutting_down) => {
                 "the agent has not registered since its last shutdown".to_owned()
             }
             Ok(view) if view.state() == NodeState::Ready => return Ok(()),

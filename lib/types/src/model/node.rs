@@ -54,11 +54,6 @@ pub struct Unhealthy {
 
 canonical!(Unhealthy { 1: text, 2: since });
 
-impl Unhealthy {
-    /// What an agent reports while it stops all of its tasks, until the next agent process registers.
-    pub const SHUTTING_DOWN: &str = "it is shutting down";
-}
-
 /// A node that an operator removed. Its agent cannot register until the node is readmitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemovedNode {
@@ -83,6 +78,8 @@ pub struct NodeFacts {
     pub shared: Option<String>,
     /// The reason the host is unhealthy, if it is.
     pub unhealthy: Option<String>,
+    /// Whether the node is unhealthy because its agent is stopping all tasks. The next agent process clears this.
+    pub shutting_down: bool,
     /// The tenants that are over their disk quota on this node, each with an explanation. Their tasks are not
     /// placed here if they can write to a volume or a local run directory.
     pub over_disk_quota: BTreeMap<String, String>,
@@ -99,6 +96,7 @@ canonical!(NodeFacts {
     5: shared,
     6: unhealthy,
     7: over_disk_quota,
+    8: shutting_down,
     12: tenants,
 });
 

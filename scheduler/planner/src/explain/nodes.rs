@@ -4,7 +4,7 @@ use berth_state::{Affinity, State};
 use berth_types::id::{NodeHandle, ResourceHandle};
 use berth_types::job_spec::ConstraintOp;
 use berth_types::job_spec::ExecutorKind;
-use berth_types::model::{FileLocation, Node, NodeState, RequestClass, Step, Unhealthy};
+use berth_types::model::{FileLocation, Node, NodeState, RequestClass, Step};
 use berth_types::name::pluralize;
 use berth_types::resources;
 use berth_types::time::Timestamp;
@@ -414,7 +414,7 @@ fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &Step) -> 
             "ask an operator to bind a node to your tenant with `berth node bind`".to_owned()
         }
         Blocker::Lost => format!("restart the agent of node {node}"),
-        Blocker::Unhealthy if unhealthy_reason(nodes.example) == Unhealthy::SHUTTING_DOWN => {
+        Blocker::Unhealthy if nodes.example.facts.shutting_down => {
             format!("wait for node {node} to restart{or_add_node}")
         }
         Blocker::Draining if state.draining_home(step.run) == state.node_named(node) => {

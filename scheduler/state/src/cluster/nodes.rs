@@ -77,7 +77,7 @@ pub(crate) fn register_node(cx: &mut Change<'_>, mut registration: Registration)
 /// must be stopped too, before it fails for lack of them.
 fn stop_attempts_if_shutting_down(cx: &mut Change<'_>, handle: NodeHandle) {
     let node = cx.state.node(handle);
-    if node.facts.unhealthy.as_deref() == Some(Unhealthy::SHUTTING_DOWN) && node.accepts_assignments() {
+    if node.facts.shutting_down && node.accepts_assignments() {
         hooks::stop_attempts_on(cx, handle);
     }
 }

@@ -508,6 +508,7 @@ pub(crate) fn facts() -> NodeFacts {
         run_dirs: "/var/lib/berth/runs".into(),
         shared: Some("nfs".into()),
         unhealthy: Some("no room on /var/lib/berth".into()),
+        shutting_down: false,
         over_disk_quota: [].into(),
         tenants: [].into(),
     }

@@ -227,7 +227,8 @@ pub(in crate::cluster) fn on_instance_registered(cx: &mut Change<'_>, node: Node
         if instance.requested < pool.applied {
             return;
         }
-        pool.observed = Some(NodeFacts { unhealthy: None, over_disk_quota: [].into(), ..facts });
+        pool.observed =
+            Some(NodeFacts { unhealthy: None, shutting_down: false, over_disk_quota: [].into(), ..facts });
 
         // An agent that only reconnects says nothing about new instances.
         if instance.registered.is_some() {

@@ -8,7 +8,7 @@ use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{JournalId, NodeEpoch, NodeHandle, TaskHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{ExecutorKind, ProgramSpec, TaskSpec};
-use berth_types::model::{FileLocation, NodeState, TaskState, Unhealthy};
+use berth_types::model::{FileLocation, NodeState, TaskState};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
 
@@ -319,9 +319,10 @@ fn shutdown_stops_attempts_like_a_drain_and_ends_with_the_next_registration() {
     let task = pin_task_to(&mut cluster, node);
     let attempt = cluster.place(task, node).unwrap();
 
-    for (problem, keeps_running) in [("the disk is full", true), (Unhealthy::SHUTTING_DOWN, false)] {
+    for (shutting_down, keeps_running) in [(false, true), (true, false)] {
         let mut registration = test_node("n1");
-        registration.facts.unhealthy = Some(problem.to_owned());
+        registration.facts.unhealthy = Some("it is shutting down".to_owned());
+        registration.facts.shutting_down = shutting_down;
         cluster.execute(Command::RegisterNode(registration));
         assert_eq!(cluster.is_stoppable(attempt), keeps_running);
     }
