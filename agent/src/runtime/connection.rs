@@ -202,7 +202,8 @@ async fn run_session(
 /// Converts a server's rejection of the agent's credentials. A revoked node stops its tasks, like a removed one.
 fn credentials_rejection(status: &Status) -> Rejection {
     let error = status::from_status(status).map(|detail| detail.error());
-    let code = if error == Some(ErrorCode::Revoked) { RefusalCode::Removed } else { RefusalCode::Invalid };
+    let is_revoked = matches!(error, Some(ErrorCode::Revoked | ErrorCode::NodeLeft));
+    let code = if is_revoked { RefusalCode::Removed } else { RefusalCode::Invalid };
     let message = status.message().to_owned();
     Rejection {
         code,

@@ -94,7 +94,7 @@ fn classify(error: &Error) -> (Exit, Option<&'static str>) {
         Error::Spec(_) | Error::Invalid { .. } => (Exit::InvalidSpec, None),
         Error::NotFound { what, .. } => (Exit::NotFound, not_found_help(*what)),
         Error::AmbiguousRun(_) => (Exit::Usage, Some("use a longer run ID prefix; see `berth run list`")),
-        Error::Denied(_) | Error::Token(_) => (Exit::Auth, None),
+        Error::Denied(_) | Error::Token(_) | Error::NodeLeft(_) => (Exit::Auth, None),
         Error::NeverFits(_) | Error::Conflict(_) | Error::KeyReused(_) | Error::Full(_) => {
             (Exit::QuotaOrConflict, None)
         }

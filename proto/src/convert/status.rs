@@ -147,7 +147,7 @@ fn codes(error: ErrorCode) -> (Code, Grpc) {
         | ErrorCode::UnknownBatch
         | ErrorCode::UnknownSecret => (Code::NotVisible, Grpc::NotFound),
         ErrorCode::Denied => (Code::NotVisible, Grpc::PermissionDenied),
-        ErrorCode::Token | ErrorCode::Revoked => (Code::Token, Grpc::Unauthenticated),
+        ErrorCode::Token | ErrorCode::Revoked | ErrorCode::NodeLeft => (Code::Token, Grpc::Unauthenticated),
         ErrorCode::StaleClusterEpoch | ErrorCode::StaleEpoch => (Code::StaleRevision, Grpc::Aborted),
         ErrorCode::KeyReused => (Code::KeyReused, Grpc::AlreadyExists),
         ErrorCode::AmbiguousRun => (Code::AmbiguousRun, Grpc::InvalidArgument),

@@ -117,7 +117,8 @@ impl AuthError {
             | AuthError::Removed
             | AuthError::Expired
             | AuthError::UnknownCertificate => ErrorCode::Token,
-            AuthError::Revoked | AuthError::Left | AuthError::Superseded => ErrorCode::Revoked,
+            AuthError::Revoked | AuthError::Superseded => ErrorCode::Revoked,
+            AuthError::Left => ErrorCode::NodeLeft,
             AuthError::StaleState => ErrorCode::NotLeader,
             AuthError::CutOff => ErrorCode::NoLeader,
         };

@@ -42,6 +42,9 @@ pub enum Error {
     /// Authentication failed because the token is missing or invalid.
     #[error("{}", .0.message)]
     Token(Rejection),
+    /// The node whose certificate the client has is no longer in the cluster, because it has removed itself.
+    #[error("{}", .0.message)]
+    NodeLeft(Rejection),
     /// The caller does not have permission.
     #[error("{}", .0.message)]
     Denied(Rejection),
@@ -154,7 +157,7 @@ impl Error {
                     .map_or(Code::Invalid.as_str(), |first| first.code.as_str());
             }
             Error::NotFound { rejection, .. } | Error::Denied(rejection) => (rejection, Code::NotVisible),
-            Error::Token(rejection) => (rejection, Code::Token),
+            Error::Token(rejection) | Error::NodeLeft(rejection) => (rejection, Code::Token),
             Error::NeverFits(rejection) => (rejection, Code::NeverFits),
             Error::Conflict(rejection) => (rejection, Code::Conflict),
             Error::KeyReused(rejection) => (rejection, Code::KeyReused),

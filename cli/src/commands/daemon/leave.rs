@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use berth_client::{Client, Config, Credentials, Error, Identity};
 use berth_daemon::config::Flag;
 use berth_daemon::datadir;
-use berth_scheduler::auth::AuthError;
 use berth_scheduler::config::KEYS;
 use berth_spec::Code;
 use berth_types::name::pluralize;
@@ -54,10 +53,7 @@ impl Leave {
 
         let started = Instant::now();
         let unfinished_runs = match self.drain(session, &client, &data_dir).await {
-            // Only the message distinguishes this from a revoked node, which is still in the cluster.
-            Err(Error::Token(rejection)) if rejection.message.contains(&AuthError::Left.to_string()) => {
-                return report("already removed");
-            }
+            Err(Error::NodeLeft(_)) => return report("already removed"),
             result => result?,
         };
 

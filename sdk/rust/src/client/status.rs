@@ -110,6 +110,7 @@ fn classify_detail(status: &Status, detail: ErrorDetail) -> Verdict {
         ErrorCode::UnknownToken => not_found(ObjectKind::Token, rejection),
         ErrorCode::UnknownSecret => not_found(ObjectKind::Secret, rejection),
         ErrorCode::Token | ErrorCode::Revoked => Error::Token(rejection),
+        ErrorCode::NodeLeft => Error::NodeLeft(rejection),
         ErrorCode::AmbiguousRun => Error::AmbiguousRun(rejection),
         ErrorCode::NeverFits => Error::NeverFits(rejection),
         ErrorCode::Full | ErrorCode::DiskFull => Error::Full(rejection),

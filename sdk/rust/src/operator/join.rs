@@ -1,6 +1,5 @@
 //! Adds agents and servers to a cluster, and lets nodes leave it.
 
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use berth_proto::v1::join_client::JoinClient;
@@ -49,7 +48,8 @@ impl Client {
     /// the deadline. With `force`, tasks are killed at the deadline, or at once if there is none.
     ///
     /// # Errors
-    /// Returns [`Error::Token`] if the certificate is not valid.
+    /// Returns [`Error::NodeLeft`] if the node has already left, and [`Error::Token`] if the certificate is invalid
+    /// for another reason.
     pub async fn begin_leave(
         &self,
         deadline: Option<Duration>,
@@ -66,15 +66,10 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Conflict`] if the node is not drained or has a volume.
     pub async fn leave(&self) -> Result<(), Error> {
-        let tries = AtomicU32::new(0);
-        let reply = self.read(|connection| {
-            tries.fetch_add(1, Ordering::Relaxed);
-            async move { JoinClient::new(connection).leave(LeaveRequest {}).await }
-        });
-
-        match reply.await {
+        let request = LeaveRequest {};
+        match self.read(call!(JoinClient::leave, request)).await {
             // The revocation can close the connection before the reply, and then rejects the retry.
-            Err(Error::Token(_)) if tries.load(Ordering::Relaxed) > 1 => Ok(()),
+            Err(Error::NodeLeft(_)) => Ok(()),
             result => result.map(drop),
         }
     }
