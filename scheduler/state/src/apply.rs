@@ -53,6 +53,7 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     let mut cx = Change::new(state, entry, envelope.actor);
     cx.is_adopting = matches!(envelope.command, Command::Adopt);
     recovery::advance_clock(&mut cx, envelope.time);
+    cluster::record_term(&mut cx, at);
     let compaction = cx.state.next_to_compact().map(|(at, _)| at);
     match dispatch(&mut cx, envelope.command) {
         Ok(reply) => {

@@ -30,7 +30,7 @@ pub(crate) use self::level::raise_level;
 pub(crate) use self::nodes::disconnect::{
     abandon_expired_attempts, evacuate, lose_node, set_maintenance, set_stop_after,
 };
-pub(crate) use self::nodes::grace::GRACE_MAX;
+pub(crate) use self::nodes::grace::record_term;
 pub(crate) use self::nodes::identity::change_identity;
 pub(crate) use self::nodes::{
     admit_node, cordon_node, declare_dead, record_reports, register_node, remove_node, request_drain,

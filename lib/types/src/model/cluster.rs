@@ -28,6 +28,10 @@ pub struct Header {
     pub grace_extended_until: Timestamp,
     /// When a node last returned while no other was connected.
     pub first_node_returned: Timestamp,
+    /// The Raft term of the latest applied command.
+    pub term: u64,
+    /// The time from the last command of one leader to the first of the next. Changes in close succession count as one.
+    pub leader_change: Option<TimeGap>,
     /// The retention of finished runs. `None` until an operator sets it.
     pub retention: Option<Retention>,
     /// The UID range for new runs. `None` until an operator sets it.
@@ -61,6 +65,8 @@ canonical!(Header {
     21: ad_hoc_date,
     25: grace_extended_until,
     26: first_node_returned,
+    27: term,
+    28: leader_change,
     36: backups,
     40: data_time,
     45: state_memory,
@@ -93,7 +99,7 @@ pub struct ClockHistory {
 
 canonical!(ClockHistory { 1: rewound, 2: gap });
 
-/// A long span of cluster time without a command. Either no server was running, or a clock was wrong.
+/// A span of cluster time without a command. Either there was no leader, or a clock was wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimeGap {
     pub from: Timestamp,

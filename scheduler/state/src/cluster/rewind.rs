@@ -10,6 +10,10 @@ use crate::store::{Change, Shift};
 pub(crate) fn rewind_cluster(cx: &mut Change<'_>, shift: Shift) {
     shift.move_deadline(&mut cx.state.tables.header.grace_extended_until);
     shift.move_event(&mut cx.state.tables.header.first_node_returned);
+    if let Some(change) = &mut cx.state.tables.header.leader_change {
+        shift.move_event(&mut change.from);
+        shift.move_event(&mut change.to);
+    }
     tables::nodes::rewrite(cx.state, |node| {
         let node = Arc::make_mut(node);
         if let NodeState::Lost { at } | NodeState::Replaced { at } = &mut node.state {

@@ -13,7 +13,6 @@ use berth_types::model::{
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
-use crate::cluster::GRACE_MAX;
 use crate::{State, hooks};
 
 /// How long an attempt may stay frozen. It keeps its memory and its locks in other systems meanwhile.
@@ -136,7 +135,7 @@ impl State {
         }
 
         let node = self.tables.nodes().get(attempt.node)?;
-        Some(self.grace_end(node)?.since(node.disconnected_since()?).min(GRACE_MAX))
+        self.grace_in_this_term(node)
     }
 
     /// Returns a job's tenant, or `None` if the job no longer exists.

@@ -567,6 +567,8 @@ fn a_header() -> Header {
         maintenance,
         grace_extended_until: Timestamp(8),
         first_node_returned: Timestamp(9),
+        term: 10,
+        leader_change: Some(TimeGap { from: Timestamp(11), to: Timestamp(12) }),
         retention: None,
         user_ids: None,
         auth_required: false,

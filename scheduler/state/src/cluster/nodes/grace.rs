@@ -1,6 +1,6 @@
 //! The grace period of a lost node, during which even the work that may run twice is not replaced (`docs/adr/0178`).
 
-use berth_types::model::{Node, NodeState};
+use berth_types::model::{Node, NodeState, TimeGap};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::State;
@@ -9,13 +9,20 @@ use crate::store::Change;
 /// The usual grace period. It covers an absence of 30 seconds, and the time that the agent then takes to reconnect.
 const GRACE: Millis = Millis::from_secs(40);
 /// The grace period while many nodes are silent, which points to the network or the servers rather than to the nodes.
-pub(crate) const GRACE_MAX: Millis = Millis::from_secs(300);
+const GRACE_MAX: Millis = Millis::from_secs(300);
 
 impl State {
     /// Returns the end of a node's grace period, or `None` if it has none. The end moves as other nodes leave and return.
     pub(crate) fn grace_end(&self, node: &Node) -> Option<Timestamp> {
         let since = self.silent_since(node)?;
         Some(self.tables.header.grace_extended_until.clamp(since + GRACE, since + GRACE_MAX))
+    }
+
+    /// Returns how much of a node's grace period the current leader has to wait for, on its own clock.
+    pub(crate) fn grace_in_this_term(&self, node: &Node) -> Option<Millis> {
+        let lost = node.disconnected_since()?;
+        let start = self.tables.header.leader_change.map_or(lost, |change| lost.max(change.to));
+        Some(self.grace_end(node)?.since(start).min(GRACE_MAX))
     }
 
     pub(crate) fn connected_nodes(&self) -> usize {
@@ -30,7 +37,33 @@ impl State {
         }
 
         let NodeState::Lost { at } = node.state else { return None };
-        Some(at.max(self.tables.header.first_node_returned))
+        let since = at.max(self.tables.header.first_node_returned);
+
+        // No node can return without a leader, so a period that may have been running starts again.
+        match self.tables.header.leader_change {
+            Some(change) if since + GRACE_MAX > change.from => Some(since.max(change.to)),
+            Some(_) | None => Some(since),
+        }
+    }
+}
+
+/// Keeps the time since `previous_command` from counting toward grace periods, if this command is the first of a new leader.
+pub(crate) fn record_term(cx: &mut Change<'_>, previous_command: Timestamp) {
+    let header = &mut cx.state.tables.header;
+    if cx.entry.term <= header.term {
+        return;
+    }
+    header.term = cx.entry.term;
+
+    // The periods that the previous change has started again may still be running.
+    let from = match header.leader_change {
+        Some(earlier) if earlier.to + GRACE_MAX > previous_command => earlier.from,
+        Some(_) | None => previous_command,
+    };
+    header.leader_change = Some(TimeGap { from, to: cx.now });
+
+    if header.grace_extended_until > previous_command {
+        header.grace_extended_until = cx.now + header.grace_extended_until.since(previous_command);
     }
 }
 

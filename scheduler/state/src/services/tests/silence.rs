@@ -101,6 +101,41 @@ fn nodes_that_have_long_been_gone_do_not_slow_replacements() {
     assert_eq!(world.nodes(), [3; 4]);
 }
 
+/// Lets an hour pass without a leader, after which the next command is from a later term.
+fn lose_leader_for_an_hour(world: &mut World) {
+    world.cluster.advance();
+    world.cluster.sleep(Millis::from_secs(3600));
+    world.cluster.state.tables.header.term -= 1;
+    world.cluster.advance();
+}
+
+#[test]
+fn time_without_a_leader_does_not_count() {
+    for (silent, remaining) in [(1, 40), (2, 280)] {
+        let mut world = partitioned(3, silent);
+        for _ in 0..2 {
+            world.run_for(10);
+            lose_leader_for_an_hour(&mut world);
+        }
+
+        world.run_for(remaining - 1);
+        assert_eq!(world.created(), 3, "{silent} silent");
+        world.run_for(1);
+        assert_eq!(world.status().ready, 3, "{silent} silent");
+    }
+}
+
+#[test]
+fn a_new_leader_does_not_expect_nodes_that_have_long_been_gone() {
+    let mut world = partitioned(4, 2);
+    world.run_for(600);
+    lose_leader_for_an_hour(&mut world);
+
+    world.partition(2);
+    world.run_for(40);
+    assert_eq!(world.nodes(), [3; 4]);
+}
+
 #[test]
 fn a_drain_ends_the_grace_period() {
     let mut world = partitioned(3, 2);
