@@ -417,7 +417,7 @@ fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &Step) -> 
         Blocker::Unhealthy if nodes.example.facts.shutting_down => {
             format!("wait for node {node} to restart{or_add_node}")
         }
-        Blocker::Draining if state.draining_home(step.run) == state.node_named(node) => {
+        Blocker::Draining if state.draining_home(step) == state.node_named(node) => {
             format!("run `berth node undrain {node}`, or drain it without a deadline to let its runs finish")
         }
         Blocker::Draining => format!("run `berth node undrain {node}`"),

@@ -78,7 +78,14 @@ impl Planner {
                 }
                 StateEvent::NodeDrainChanged(node) | StateEvent::NodeRemoved(node) => {
                     self.hosts.touch(node);
-                    state.runs_held_by(node).for_each(|run| self.touch_run(state, run));
+                    let runs = state.index().runs_on(node).chain(state.runs_held_by_volumes(node));
+                    runs.for_each(|run| self.touch_run(state, run));
+                }
+                // The state no longer shows which runs the volume has tied to the draining node.
+                StateEvent::VolumeRemoved(node)
+                    if state.tables().nodes().get(node).is_some_and(|node| node.is_draining()) =>
+                {
+                    self.demand = Demand::of(state);
                 }
                 StateEvent::PoolApplied => self.hosts = Hosts::of(state),
                 StateEvent::RunCancelling(run)

@@ -3,6 +3,7 @@
 use berth_types::id::{JobHandle, NodeHandle, RunHandle, TenantHandle};
 use berth_types::job_spec::VolumeMount;
 use berth_types::model::{FileLocation, Node, Run, Step, Volume, Writes};
+use berth_types::time::Timestamp;
 
 use crate::State;
 
@@ -72,15 +73,34 @@ impl State {
         })
     }
 
-    /// Returns the unfinished runs whose run directory is only on this node. Instances of services are replaced
-    /// instead of finishing, so they do not count.
+    /// Returns the unfinished runs whose run directory is only on this node. If the node is draining or cordoned, also
+    /// returns those that use its volumes. Instances of services are replaced instead of finishing, so they do not count.
     pub fn runs_held_by(&self, node: NodeHandle) -> impl Iterator<Item = RunHandle> + '_ {
-        self.index.runs_on(node).filter(|run| self.run(*run).cause.instance_index().is_none())
+        let is_closed = self.tables.nodes().get(node).is_some_and(|node| node.drain.is_some());
+        let by_volume = is_closed.then(|| self.runs_held_by_volumes(node)).into_iter().flatten();
+        let by_run_dir =
+            self.index.runs_on(node).filter(|run| self.run(*run).cause.instance_index().is_none());
+        by_run_dir.chain(by_volume)
+    }
+
+    /// Returns the runs in progress that use a volume on this node, but do not have their run directory there.
+    pub fn runs_held_by_volumes(&self, node: NodeHandle) -> impl Iterator<Item = RunHandle> + '_ {
+        let here = FileLocation::Node(node);
+        let has_volumes = self.tables.volumes().iter().any(|(_, volume)| volume.files == here);
+        let running = has_volumes.then(|| self.index.running_runs().iter()).into_iter().flatten();
+
+        running.map(|(.., run)| *run).filter(move |run| {
+            let run = self.run(*run);
+            run.cause.instance_index().is_none()
+                && run.files.as_ref() != Some(&here)
+                && volume_homes(self, run).any(|home| home == node)
+        })
     }
 
     /// Returns true if a node's drain is waiting for the runs that the node holds.
     pub fn drain_awaits_runs(&self, node: NodeHandle) -> bool {
-        lets_runs_finish(self, self.node(node)) && self.runs_held_by(node).next().is_some()
+        lets_runs_finish(self, self.node(node))
+            && self.runs_held_by(node).any(|run| self.draining_homes(run).contains(&node))
     }
 
     /// Returns true if nothing remains for a node's drain to wait for.
@@ -90,16 +110,45 @@ impl State {
             && !self.drain_awaits_runs(node)
     }
 
-    /// Returns the node that holds a run, if that node is draining.
-    pub fn draining_home(&self, run: RunHandle) -> Option<NodeHandle> {
-        let run = self.tables.runs().get(run)?;
-        let Some(FileLocation::Node(home)) = run.files else { return None };
-        (run.cause.instance_index().is_none() && self.tables.nodes().get(home)?.is_draining()).then_some(home)
+    /// Returns the draining nodes that let a run finish, because they have its run directory or one of its volumes.
+    pub fn draining_homes(&self, run: RunHandle) -> Vec<NodeHandle> {
+        let Some(run) = self.tables.runs().get(run) else { return Vec::new() };
+        if run.cause.instance_index().is_some() {
+            return Vec::new();
+        }
+
+        let draining_since = |node: NodeHandle| {
+            let drain = self.tables.nodes().get(node)?.drain.as_ref()?;
+            (!drain.cordon).then_some(drain.since)
+        };
+        let mut homes = Vec::new();
+        if let Some(FileLocation::Node(home)) = run.files
+            && draining_since(home).is_some()
+        {
+            homes.push(home);
+        }
+
+        // A volume outlives its runs, so a drain that also served later ones might never end.
+        for home in volume_homes(self, run) {
+            if draining_since(home).is_some_and(|since| has_begun_before(self, run, since)) {
+                homes.push(home);
+            }
+        }
+        homes
+    }
+
+    /// Returns a draining node that lets a step's run finish. Of several, it is the one whose files the step needs.
+    pub fn draining_home(&self, step: &Step) -> Option<NodeHandle> {
+        let homes = self.draining_homes(step.run);
+        let first = *homes.first()?;
+        let needed =
+            self.affinities(step).into_iter().filter_map(Affinity::home).find(|home| homes.contains(home));
+        Some(needed.unwrap_or(first))
     }
 
     /// Returns true if a draining node still accepts a step's tasks, because their run cannot move.
     pub fn may_finish_on(&self, step: &Step, node: NodeHandle) -> bool {
-        self.draining_home(step.run) == Some(node)
+        self.draining_homes(step.run).contains(&node)
             && self.node(node).can_start_tasks()
             && lets_runs_finish(self, self.node(node))
     }
@@ -121,6 +170,23 @@ impl State {
     pub fn volume(&self, tenant: TenantHandle, name: &str) -> Option<&Volume> {
         self.tables.volumes().get(&(tenant, name.to_owned()))
     }
+}
+
+/// Returns the node of each volume that one of a run's tasks mounts.
+fn volume_homes<'a>(state: &'a State, run: &'a Run) -> impl Iterator<Item = NodeHandle> + 'a {
+    let mounts = state.spec(run.spec).tasks.iter().flat_map(|task| &task.volumes);
+    mounts.filter_map(move |mount| {
+        let volume = state.volume(state.job(run.job).tenant, &volume_name(run, mount))?;
+        let FileLocation::Node(home) = volume.files else { return None };
+        Some(home)
+    })
+}
+
+/// Returns true if a run started before a time, or is part of a parent run that did.
+fn has_begun_before(state: &State, run: &Run, time: Timestamp) -> bool {
+    let mut lineage =
+        std::iter::successors(Some(run), |run| Some(state.run(state.run_with_id(run.cause.parent()?)?)));
+    lineage.any(|run| run.started.is_some_and(|started| started < time))
 }
 
 /// Returns true while a node is draining and has not reached its deadline. A revoked node gets no such time.

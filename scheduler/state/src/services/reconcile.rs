@@ -66,7 +66,12 @@ pub(crate) fn wake_services(cx: &mut Change<'_>, event: StateEvent) {
             wake_node_dependent_services_later(cx);
         }
         // A drain may have been waiting for nothing but this run.
-        StateEvent::RunEnded { run, .. } if cx.state.draining_home(run).is_some() => {
+        StateEvent::RunEnded { run, .. } if !cx.state.draining_homes(run).is_empty() => {
+            wake_node_dependent_services_later(cx)
+        }
+        StateEvent::VolumeRemoved(node)
+            if cx.state.tables.nodes().get(node).is_some_and(|node| node.is_draining()) =>
+        {
             wake_node_dependent_services_later(cx)
         }
         StateEvent::NodeRemoved(_) | StateEvent::TenantApplied(_) => wake_node_dependent_services_later(cx),

@@ -226,7 +226,7 @@ impl Queued {
             tenant: key.tenant,
             class: state.step_class(step),
             affinity: affinity_of(state, step),
-            draining_home: state.draining_home(step.run),
+            draining_home: state.draining_home(step),
             excluded: state.excluded_nodes(step),
             writes: state.writes(step),
             timeout: spec.runtime.timeout,

@@ -345,3 +345,30 @@ fn draining_node_finishes_its_runs_and_takes_no_others() {
         assert!(leader.state().is_drained(node));
     }
 }
+
+#[test]
+fn draining_node_finishes_only_the_earlier_runs_that_use_its_volume() {
+    let mount = VolumeMount { name: "data".into(), path: "/data".into(), read_only: false, shared: false };
+    let mounting = |task: TaskSpec| TaskSpec { volumes: vec![mount.clone()], ..task };
+    let mut leader = TestLeader::new();
+    leader.node(test_node("n1"));
+    let tasks = vec![mounting(test_task("a", &[])), test_task("b", &[0]), mounting(test_task("c", &[1]))];
+    leader.run(test_job("earlier", tasks));
+    assert_eq!(leader.pass(100), ["n1"]);
+    leader.end_all();
+    leader.planner.assert_matches_fresh(&leader.cluster.state);
+
+    leader.cluster.sleep(Millis(1));
+    let drain = Some(DrainRequest { stop_after: None, force: false });
+    leader.apply(Command::DrainNode { node: "n1".into(), drain });
+    leader.run(test_job("later", vec![mounting(test_task("a", &[]))]));
+
+    let node = leader.state().node_named("n1").unwrap();
+    for task in ["b", "c"] {
+        assert!(!leader.state().is_drained(node), "before {task}");
+        assert_eq!(leader.pass(100), ["n1"]);
+        leader.end_all();
+    }
+    assert!(leader.state().is_drained(node));
+    assert_eq!(leader.state().runs_held_by(node).count(), 1, "the later run is reported");
+}
