@@ -358,6 +358,11 @@ impl<'a> Supervisor<'a> {
         comparison.remove_unchanged();
     }
 
+    /// Returns true if the task ended after its init had received SIGTERM.
+    fn was_init_signaled(&self) -> bool {
+        matches!(self.report, Some(Report::Exited { was_signaled: true, .. }))
+    }
+
     pub(crate) fn control(&mut self) -> &mut Server {
         &mut self.control
     }

@@ -7,6 +7,7 @@ use berth_executors::executor::{Executor, Launch, Recovered};
 use berth_shim::log::Stream;
 use berth_shim::record::RunRecord;
 use berth_shim::supervisor::shutdown::SHUTDOWN_FILE;
+use berth_test_support::require_root;
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 use nix::sys::signal::Signal::{SIGKILL, SIGTERM};
@@ -64,6 +65,24 @@ fn task_is_lost_if_it_exits_before_its_shim_is_signaled() {
             signal(run.shim.pid, SIGTERM);
         });
     }
+}
+
+#[test]
+fn task_is_lost_if_its_init_and_then_its_shim_are_signaled_before_the_agent() {
+    if !require_root() {
+        return;
+    }
+    let fixture = ExecFixture::new(Best);
+    let mut agent = fixture.start();
+    let launch = fixture.script(EXITS_CLEANLY);
+    agent.executor.start(launch.clone());
+    let run = run_record(&launch.dir);
+    wait_for("the task", || !fixture.read_log(&launch, Stream::Stdout).is_empty());
+
+    signal(run.task.pid, SIGTERM);
+    wait_for("the init to be reaped", || parent_of(run.task.pid).is_none());
+    signal(run.shim.pid, SIGTERM);
+    assert_eq!(agent.wait_ended(&launch).reason, EndReason::NodeLost);
 }
 
 #[test]

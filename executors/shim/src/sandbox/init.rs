@@ -113,7 +113,7 @@ impl<'a> Init<'a> {
         if !is_clean {
             self.leftovers.remove_message_queues();
         }
-        Ok(Report::Exited { exit, is_clean })
+        Ok(Report::Exited { exit, is_clean, was_signaled: task.is_stopping })
     }
 
     fn start<'r>(&mut self, request: &'r Request, output: [OwnedFd; 2]) -> Result<Task<'r>, Failure> {

@@ -130,7 +130,7 @@ impl Shim<'_> {
             Ok((task, build)) => self.supervise(&spec, &dir, task, build, resources)?,
             Err(error) => {
                 let mut record = ExitRecord::not_started(error.to_string(), error.failure_source());
-                if self.signals.wait_for_shutdown() {
+                if self.signals.wait_for_shutdown(false) {
                     record.outcome = Outcome::Disconnected;
                 }
                 publish_exit_record(resources.exit, &record)?;
@@ -181,7 +181,7 @@ impl Shim<'_> {
             None => supervisor.run(),
         };
         let mut record = exit_record(spec, result, start, meter);
-        if !record.stopped && self.signals.wait_for_shutdown() {
+        if !record.stopped && self.signals.wait_for_shutdown(supervisor.was_init_signaled()) {
             record.outcome = Outcome::Disconnected;
         }
         write_exit_record(exit, &record)?;

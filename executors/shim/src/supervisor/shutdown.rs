@@ -47,10 +47,10 @@ impl Signals {
         is_shutdown
     }
 
-    /// Waits briefly for a shutdown that has reached the task first. A shutdown stops the agent before that, so there is
-    /// no wait while the agent that started this shim is alive.
-    pub(super) fn wait_for_shutdown(&self) -> bool {
-        if getppid() == self.parent {
+    /// Waits briefly for a shutdown that has reached the task first. There is no wait without a sign of one: that the
+    /// agent which started this shim has exited, or that the task's init was signaled.
+    pub(super) fn wait_for_shutdown(&self, was_init_signaled: bool) -> bool {
+        if getppid() == self.parent && !was_init_signaled {
             return self.take_shutdown();
         }
 

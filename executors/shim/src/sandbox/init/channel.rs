@@ -38,6 +38,8 @@ pub(crate) enum Report {
     Exited {
         exit: Exit,
         is_clean: bool,
+        /// True if the init has received SIGTERM, from whichever process.
+        was_signaled: bool,
     },
 }
 
