@@ -33,6 +33,8 @@ pub struct Execution {
     /// When it last ran, or `None` while it is unfinished. For an attempt that was killed while frozen, this is when
     /// it was frozen.
     pub ended: Option<Timestamp>,
+    /// True if a stop signal ended it before its work was complete.
+    pub stopped: bool,
 }
 
 #[derive(Debug, Default)]
@@ -175,7 +177,7 @@ impl World {
         let mut inner = self.lock();
         let now = inner.time();
         for (_, attempt) in std::mem::take(&mut inner.ends) {
-            inner.record_end(attempt, now);
+            inner.record_end(attempt, now, false);
             inner.works.remove(&attempt);
         }
         inner.contact = None;
@@ -247,7 +249,7 @@ impl World {
                 inner.ends.insert((ends, attempt));
                 inner.follow_contact(attempt);
                 if let Some(history) = &mut inner.history {
-                    history.push(Execution { attempt, restarts, started: now, ended: None });
+                    history.push(Execution { attempt, restarts, started: now, ended: None, stopped: false });
                 }
                 inner.events.push_back(Event::Started { attempt, at: now, ports: Vec::new() });
                 None
@@ -357,21 +359,23 @@ impl Inner {
         let Some(work) = self.works.get_mut(&attempt).filter(|work| work.end.is_none()) else { return };
         let output = if reason.is_success() { work.output.as_str() } else { "" };
         let end = end(reason, Some(work.started), at, output);
+        let stopped = end.stopped;
         work.end = Some(end.clone());
         self.ends.remove(&(work.ends(), attempt));
         if work.watched {
             self.events.push_back(Event::Ended { attempt, end });
         }
-        self.record_end(attempt, at);
+        self.record_end(attempt, at, stopped);
     }
 
-    fn record_end(&mut self, attempt: AttemptHandle, at: Timestamp) {
+    fn record_end(&mut self, attempt: AttemptHandle, at: Timestamp, stopped: bool) {
         let last_ran = self.works.get(&attempt).map_or(at, |work| work.freezes.min(at));
         let mut executions = self.history.iter_mut().flatten().rev();
         if let Some(execution) =
             executions.find(|execution| execution.attempt == attempt && execution.ended.is_none())
         {
             execution.ended = Some(last_ran);
+            execution.stopped = stopped;
         }
     }
 

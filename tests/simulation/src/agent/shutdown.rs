@@ -1,8 +1,9 @@
 //! Orderly shutdowns: the agent stops its attempts and reports them, and then its host reboots.
 
 use berth_agent::supervisor::Input;
+use berth_state::State;
 use berth_types::id::AttemptHandle;
-use berth_types::model::AttemptState;
+use berth_types::model::{AttemptState, TaskState};
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
@@ -24,18 +25,29 @@ pub(crate) struct Shutdown {
     deadline: u64,
     /// The attempts that were running when it began.
     attempts: Vec<AttemptHandle>,
+    /// The attempts that the agent was already stopping for another cause, such as a timeout.
+    already_stopping: Vec<AttemptHandle>,
 }
 
 impl Simulation {
     pub(crate) fn shut_down_host(&mut self, agent: usize) {
         let host = &self.agents[agent];
-        if host.up.is_none() || host.paused_until > self.now {
+        let Some(process) = &host.up else { return };
+        if host.paused_until > self.now {
             return;
         }
 
+        let stopping =
+            process.supervisor.attempts().iter().filter(|(_, attempt)| attempt.state.stop.is_some());
+        let already_stopping = stopping.map(|(handle, _)| handle).collect();
         let generation = host.generation;
-        let shutdown =
-            Shutdown { agent, generation, deadline: self.now + TIMEOUT_MS, attempts: host.world.running() };
+        let shutdown = Shutdown {
+            agent,
+            generation,
+            deadline: self.now + TIMEOUT_MS,
+            attempts: host.world.running(),
+            already_stopping,
+        };
         self.history.lock().log_event(|| format!("{shutdown:?}"));
         self.feed_agent(agent, generation, Input::StopAll { grace_max: GRACE_MAX });
         self.poll_shutdown(shutdown);
@@ -47,6 +59,7 @@ impl Simulation {
         let Some(process) = self.process(agent, generation) else { return };
         if process.supervisor.has_shut_down() {
             self.check_handed_back(&shutdown.attempts);
+            self.check_not_counted(&shutdown);
         } else if self.now < deadline {
             return self.events.schedule(self.now + POLL_INTERVAL_MS, Event::Shutdown(shutdown));
         }
@@ -59,6 +72,22 @@ impl Simulation {
 
         let downtime = self.faults.short_delay(DOWNTIME_MAX_MS);
         self.events.schedule(self.now + downtime, Event::RestartAgent { agent, generation });
+    }
+
+    /// Checks that no attempt which the shutdown has stopped halfway is a success or a used retry.
+    fn check_not_counted(&self, shutdown: &Shutdown) {
+        let mut history = self.history.lock();
+        for execution in self.agents[shutdown.agent].world.history() {
+            let attempt = execution.attempt;
+            let was_interrupted = execution.stopped
+                && shutdown.attempts.contains(&attempt)
+                && !shutdown.already_stopping.contains(&attempt);
+            if was_interrupted && history.counted_attempts.contains(&attempt) {
+                history.record_violation(format!(
+                    "a shutdown stopped {attempt:?}, but it succeeded or used a retry"
+                ));
+            }
+        }
     }
 
     /// Checks that the servers wait for none of the attempts, and blame none of them for its stop signal.
@@ -74,4 +103,24 @@ impl Simulation {
             }
         }
     }
+}
+
+/// Returns true if the log entry that ended an attempt has counted it as a success or against its task's retries.
+pub(crate) fn has_counted(before: &State, after: &State, handle: AttemptHandle) -> bool {
+    let Some(attempt) = before.tables().attempts().get(handle) else { return false };
+
+    // A service has no result, and the servers' own cause for a stop takes precedence.
+    let has_other_cause =
+        matches!(&attempt.state, AttemptState::Stopping(cause) if *cause != EndReason::Preempted);
+    if has_other_cause || before.is_service_attempt(handle) {
+        return false;
+    }
+
+    let Some(task) = after.tables().tasks().get(attempt.task) else {
+        return after.tables().done_tasks().get(attempt.task).is_some();
+    };
+    if let TaskState::Ended(reason) = &task.state {
+        return reason.is_success();
+    }
+    task.uncounted <= before.task(attempt.task).uncounted
 }

@@ -8,8 +8,10 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Applied, Rejection, Reply};
 use berth_types::command::{Command, Envelope};
 use berth_types::encoding::canonical::VariantName as _;
+use berth_types::id::AttemptHandle;
 use berth_types::time::{Millis, Timestamp};
 
+use crate::agent::shutdown::has_counted;
 use crate::checks::fires::Fires;
 use crate::checks::pipelines::Successes;
 use crate::checks::services::Services;
@@ -59,6 +61,8 @@ pub(crate) struct History {
     successes: Option<Successes>,
     pub(crate) fires: Fires,
     pub(crate) services: Services,
+    /// The attempts that have counted as a success or have used a retry.
+    pub(crate) counted_attempts: BTreeSet<AttemptHandle>,
     counts: Counts,
     violation: Option<String>,
     /// The current simulated time in milliseconds.
@@ -77,6 +81,7 @@ impl History {
             successes: options.has_pipelines().then(Successes::default),
             fires: Fires::default(),
             services: Services::default(),
+            counted_attempts: BTreeSet::new(),
             counts: Counts::default(),
             violation: None,
             now: 0,
@@ -153,6 +158,11 @@ impl History {
         self.log_event(|| format!("log {} {}: {command:?} -> {applied:?}", entry.term, entry.index));
         for event in &applied.events {
             self.count(event, after);
+            if let StateEvent::AttemptEnded { attempt, .. } = *event
+                && has_counted(before, after, attempt)
+            {
+                self.counted_attempts.insert(attempt);
+            }
         }
         if let Ok(Command::Report(_)) = &command {
             self.count_rejected_report(&applied.reply);
