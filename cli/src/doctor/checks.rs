@@ -79,7 +79,8 @@ fn broken_pool(pool: &PoolView) -> Option<Finding> {
     let name = &pool.spec.as_ref()?.name;
     let retry = format!("then run `berth pool apply {name}` to retry at once");
     if let Some(error) = &pool.error {
-        let remedy = format!("fix its provider or join token (see `berth pool show {name}`), {retry}");
+        let remedy =
+            format!("fix its provider, join token or instances (see `berth pool show {name}`), {retry}");
         return Some(
             Finding::problem("pool_cannot_grow", format!("pool {name} cannot scale up"), remedy)
                 .with_cause(error),

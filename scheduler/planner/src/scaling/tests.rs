@@ -512,3 +512,46 @@ fn only_a_healthy_instance_clears_a_failure() {
         assert_eq!(pool.cluster.state.scale_up_error("p").is_some(), unhealthy.is_some(), "{unhealthy:?}");
     }
 }
+
+impl TestPool {
+    fn report_health(&mut self, instance: &str, unhealthy: Option<&str>) {
+        let mut node = test_node(instance);
+        node.facts = self.cluster.state.pool("p").unwrap().expected_facts().unwrap();
+        node.facts.unhealthy = unhealthy.map(str::to_owned);
+        self.cluster.execute(Command::RegisterNode(node));
+    }
+}
+
+#[test]
+fn a_pool_backs_off_until_an_instance_that_came_up_unhealthy_recovers() {
+    let mut pool = TestPool::new(0, 9);
+    pool.add_pool("q", 4, 0);
+    pool.submit(1, 4);
+    assert_eq!(pool.starting_after(Millis(1)), ["p"]);
+
+    let instance = pool.first();
+    pool.report_health(&instance, Some("the disk is full"));
+    assert_eq!(pool.starting_after(Millis(1)), ["q"]);
+    assert!(pool.cluster.state.scale_up_error("p").unwrap().ends_with("unhealthy: the disk is full"));
+
+    // A later problem may be the work of a task, so it says nothing about new instances.
+    for unhealthy in [None, Some("the disk is full")] {
+        pool.report_health(&instance, unhealthy);
+        assert_eq!(pool.cluster.state.scale_up_error("p"), None);
+    }
+}
+
+#[test]
+fn an_unhealthy_instance_does_not_fail_a_pool_that_delivers() {
+    let bad = Some("the disk is full");
+    for (reports, fails) in [([None, bad], false), ([bad, None], false), ([bad, bad], true)] {
+        let mut pool = TestPool::new(2, 9);
+        pool.after(Millis(1));
+
+        let names: Vec<_> = pool.cluster.state.pool_instances("p").map(|(name, _)| name.clone()).collect();
+        for (name, unhealthy) in names.iter().zip(reports) {
+            pool.report_health(name, unhealthy);
+        }
+        assert_eq!(pool.cluster.state.scale_up_error("p").is_some(), fails, "{reports:?}");
+    }
+}

@@ -47,13 +47,25 @@ impl State {
         pending.find_map(|(_, instance)| instance.error.as_deref())
     }
 
-    /// Explains why a pool delivers no nodes, if its provider is failing or its latest instance never registered.
+    /// Returns why an instance's node is unhealthy, if it is.
+    fn instance_problem(&self, name: &str) -> Option<&str> {
+        self.node(self.node_named(name)?).facts.unhealthy.as_deref()
+    }
+
+    /// Explains why a pool delivers no nodes, if its provider is failing or its latest instance never registered as healthy.
     pub fn scale_up_error(&self, pool: &str) -> Option<String> {
         if let Some(error) = self.provider_error(pool) {
             return Some(error.to_owned());
         }
-        if self.pool(pool)?.failure.as_ref()?.cause != PoolFailureCause::NoNode {
+        let record = self.pool(pool)?;
+        if record.failure.as_ref()?.cause != PoolFailureCause::NoNode {
             return None;
+        }
+
+        let unhealthy = self.pool_instances(pool).find(|(_, instance)| came_up_unhealthy(record, instance));
+        if let Some((name, _)) = unhealthy {
+            let cause = self.instance_problem(name).map(|text| format!(": {text}")).unwrap_or_default();
+            return Some(format!("instance {name} came up unhealthy{cause}"));
         }
 
         let instances = self.pool_instances(pool).map(|(_, instance)| instance);
@@ -74,6 +86,15 @@ impl State {
             || self.tables.unknown_volumes().get(&node).is_some_and(|dirs| !dirs.is_empty())
             || self.tables.volumes().iter().any(|(_, volume)| volume.files == FileLocation::Node(node))
     }
+}
+
+/// Returns whether an instance has begun or continued its pool's failure to deliver nodes by registering. A healthy one
+/// would have ended it.
+fn came_up_unhealthy(pool: &Pool, instance: &Instance) -> bool {
+    let Some(failure) = &pool.failure else { return false };
+    failure.cause == PoolFailureCause::NoNode
+        && instance.requested >= pool.applied
+        && instance.registered >= Some(failure.at)
 }
 
 pub(crate) fn set_packing(state: &mut State, pool: &str, packing: Packing) {

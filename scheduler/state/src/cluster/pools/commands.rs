@@ -17,6 +17,7 @@ use berth_types::model::{
 };
 use berth_types::time::Timestamp;
 
+use super::came_up_unhealthy;
 use crate::cluster::nodes::disconnect::discard_node;
 use crate::cluster::nodes::drain_node;
 use crate::cluster::nodes::identity::{forget_identity, revoke_certificate};
@@ -122,11 +123,7 @@ fn release(cx: &mut Change<'_>, name: &str, reason: String) {
         return;
     }
 
-    // One straggler is no failure of a pool that has delivered since.
-    let has_delivered = cx
-        .state
-        .pool_instances(&instance.pool)
-        .any(|(_, other)| other.requested >= instance.requested && other.registered.is_some());
+    let has_delivered = has_delivered_since(cx, &instance);
     let now = cx.now;
     tables::pools::update(cx.state, &instance.pool, |pool| {
         let is_late = pool
@@ -139,6 +136,16 @@ fn release(cx: &mut Change<'_>, name: &str, reason: String) {
         }
     });
     begin_removal(cx, name, reason);
+}
+
+/// Returns whether an instance that was requested with this one or later has registered and is not unhealthy. One bad
+/// instance is then no failure of the pool.
+fn has_delivered_since(cx: &Change<'_>, instance: &Instance) -> bool {
+    cx.state.pool_instances(&instance.pool).any(|(name, other)| {
+        other.requested >= instance.requested
+            && other.registered.is_some()
+            && cx.state.instance_problem(name).is_none()
+    })
 }
 
 fn record_failure(pool: &mut Pool, instance: &Instance, cause: PoolFailureCause, now: Timestamp) {
@@ -223,6 +230,7 @@ pub(in crate::cluster) fn on_instance_registered(cx: &mut Change<'_>, node: Node
     }
     let facts = NodeFacts::clone(&cx.state.node(node).facts);
     let is_healthy = facts.unhealthy.is_none();
+    let fails_pool = !is_healthy && !has_delivered_since(cx, &instance);
     tables::pools::update(cx.state, &instance.pool, |pool| {
         if instance.requested < pool.applied {
             return;
@@ -230,12 +238,16 @@ pub(in crate::cluster) fn on_instance_registered(cx: &mut Change<'_>, node: Node
         pool.observed =
             Some(NodeFacts { unhealthy: None, shutting_down: false, over_disk_quota: [].into(), ..facts });
 
-        // An agent that only reconnects says nothing about new instances.
-        if instance.registered.is_some() {
+        // An agent that only reconnects says nothing about new instances, unless it came up unhealthy and has recovered.
+        let has_recovered = is_healthy && came_up_unhealthy(pool, &instance);
+        if instance.registered.is_some() && !has_recovered {
             return;
         }
+
         let missing = pool.missing();
-        if !missing.is_empty() {
+        if fails_pool {
+            record_failure(pool, &instance, PoolFailureCause::NoNode, now);
+        } else if !missing.is_empty() {
             record_failure(pool, &instance, PoolFailureCause::Missing(missing), now);
         } else if is_healthy {
             pool.failure = None;
