@@ -23,6 +23,10 @@ pub use idleness::IdleTracker;
 pub use offers::outlook;
 pub(crate) use offers::{offers, offers_for};
 
+/// Once a decision has tried this many pools, it keeps their latest ranking. Ranking them anew after each one has grown
+/// takes quadratic time.
+const TRIALS_MAX: usize = 32;
+
 /// Returns the scaling changes that the leader should propose now. This runs the scheduler on a copy of the
 /// state and may take seconds.
 ///
@@ -105,7 +109,10 @@ fn grow(simulation: &mut Simulation, candidates: Vec<Candidate<'_>>, is_falling_
 
     let mut remaining: Vec<_> = candidates.iter().collect();
     let mut unused = Vec::new();
-    while remaining.len() > 1 {
+    let mut trials = 0;
+    while remaining.len() > 1 && trials < TRIALS_MAX {
+        trials += remaining.len();
+
         // Pools of one size tie, even if a lower maximum happens to spare one of them a half-empty instance.
         let mut by_size = BTreeMap::new();
         let mut ranked = Vec::new();

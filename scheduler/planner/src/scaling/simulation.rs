@@ -18,6 +18,11 @@ use crate::placement::Planner;
 /// The maximum number of placements per simulation. The rest of the queue is considered once these tasks are
 /// running.
 const PLACEMENTS_MAX: usize = 100_000;
+/// The maximum number of placement passes after each addition of nodes. Tasks that fail as they are placed free their
+/// capacity at once, and could otherwise take one pass each.
+const PASSES_MAX: usize = 64;
+/// The same limit for a trial, which only compares pools and needs no more than the head of the queue.
+const TRIAL_PASSES_MAX: usize = 4;
 
 /// What new instances would leave unused, in millionths. Less is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +42,7 @@ pub(super) struct Simulation {
     /// The instances that each pool could request.
     added: BTreeMap<String, Vec<NodeHandle>>,
     placed: usize,
+    passes_max: usize,
 }
 
 impl Simulation {
@@ -49,6 +55,7 @@ impl Simulation {
             needed: BTreeMap::new(),
             added: BTreeMap::new(),
             placed: 0,
+            passes_max: PASSES_MAX,
         };
         // Simulate bin packing, because a `spread` pool would put a task on every hypothetical node.
         for (name, _) in state.tables().pools().iter().filter(|(_, pool)| pool.spec.scaling.is_some()) {
@@ -78,7 +85,7 @@ impl Simulation {
     /// Returns what [`Simulation::grow`] would waste, or `None` if no new instance would receive a task.
     pub(super) fn try_growth(&self, pool: &str, count: u32) -> Option<Waste> {
         const WHOLE: u128 = 1_000_000;
-        let mut trial = Simulation { added: BTreeMap::new(), ..self.clone() };
+        let mut trial = Simulation { added: BTreeMap::new(), passes_max: TRIAL_PASSES_MAX, ..self.clone() };
         trial.grow(pool, count);
 
         let state = &trial.copy;
@@ -139,7 +146,7 @@ impl Simulation {
             return;
         }
         let mut planner = Planner::packing(&self.copy);
-        while !self.is_finished() {
+        for _ in 0..self.passes_max {
             let placements = planner.pass(&self.copy, TRANSITIONS_MAX);
             if placements.is_empty() {
                 return;
@@ -154,6 +161,9 @@ impl Simulation {
             self.placed += placements.len();
             let applied = simulate(&mut self.copy, Command::Place(placements), self.now);
             planner.observe(&self.copy, &applied.events);
+            if self.is_finished() {
+                return;
+            }
         }
     }
 }

@@ -406,6 +406,19 @@ fn grows_the_pools_that_waste_least() {
 }
 
 #[test]
+fn pools_beyond_the_trial_budget_still_grow_in_order_of_waste() {
+    let mut pool = TestPool::new(0, 0);
+    for number in 0..TRIALS_MAX as u64 {
+        pool.add_pool(&format!("q{number:02}"), 199 - number, 0);
+    }
+    pool.submit(10, 100);
+
+    let starting = pool.starting_after(Millis(1));
+    assert_eq!(starting.len(), 10);
+    assert_eq!(starting[0], format!("q{:02}", TRIALS_MAX - 2));
+}
+
+#[test]
 fn a_gang_can_span_pools() {
     let mut pool = TestPool::new(0, 1);
     pool.cluster.execute(apply_pool("q", 0, 1));
