@@ -71,6 +71,8 @@ pub(super) struct Survey<'a> {
     capacity: Option<(&'a Node, u64)>,
     /// The latest time until which the task could use reserved capacity.
     backfill_until: Option<Timestamp>,
+    /// The names of the nodes on which other tasks are first in line for capacity.
+    reserved: Vec<&'a str>,
 }
 
 const NAMES_MAX: usize = 10;
@@ -84,6 +86,7 @@ impl<'a> Survey<'a> {
         for (handle, node) in
             state.tables().nodes().iter().filter(|(node, _)| pinned.is_none_or(|only| only == *node))
         {
+            survey.reserved.extend(reserved.includes(handle).then_some(node.name.as_str()));
             let (blocker, has) = match blocker(state, handle, node, class, &ties, step) {
                 Some(found) => found,
                 None => match reserved.tasks_that_fit(state, step, handle) {
@@ -129,7 +132,8 @@ impl<'a> Survey<'a> {
                 .or(is_reserved.then_some((Blocker::Reserved, 0)))
                 .filter(|(found, _)| *found != Blocker::FilesElsewhere);
             let only = |nearest| Blocked { count: 1, nearest, example: node, names: vec![&node.name] };
-            let by_blocker = found.map(|(found, nearest)| advice(state, found, &only(nearest), step));
+            let by_blocker =
+                found.map(|(found, nearest)| self.advice_for(state, found, &only(nearest), step));
             return self.timeout_advice(state, step).into_iter().chain(by_blocker).collect();
         }
         let helpful = self.blocked.iter().rev().filter(|(blocker, _)| {
@@ -138,8 +142,17 @@ impl<'a> Survey<'a> {
             let frees_one_slot = matches!(blocker, Blocker::Full(_));
             !(needs_other_node_type && has_pool || frees_one_slot && state.placed_together(step) > 1)
         });
-        let by_blocker = helpful.map(|(blocker, nodes)| advice(state, *blocker, nodes, step));
+        let by_blocker = helpful.map(|(blocker, nodes)| self.advice_for(state, *blocker, nodes, step));
         self.timeout_advice(state, step).into_iter().chain(by_blocker).collect()
+    }
+
+    fn advice_for(&self, state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &Step) -> String {
+        let text = advice(state, blocker, nodes, step);
+        let node = nodes.names[0];
+        if matches!(blocker, Blocker::Full(_)) && self.reserved.contains(&node) {
+            return format!("{text}; that is on top of what other tasks have reserved on {node}");
+        }
+        text
     }
 
     fn timeout_advice(&self, state: &State, step: &Step) -> Option<String> {

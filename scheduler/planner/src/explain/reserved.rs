@@ -41,13 +41,12 @@ impl ReservedCapacity {
         for (other, reservation) in state.reservations().into_iter().take_while(|(other, _)| *other != handle)
         {
             let step = state.step(other);
-            let request = state.request_of(step);
             let tasks = reservation.tasks(state.placed_together(step));
             if withholding.holds_quota(reservation) {
                 reserved.quotas.allocate(state.tenant_of_step(step), state.claim_of(step), tasks);
             }
-            if withholding.holds_nodes(reservation, request) {
-                reservation.nodes.iter().for_each(|node| reserved.add(*node, request, reservation.free_at));
+            for (node, amounts) in withholding.on_nodes(step, reservation) {
+                reserved.add(node, &amounts, reservation.free_at);
             }
         }
 
@@ -65,6 +64,10 @@ impl ReservedCapacity {
         self.on_nodes.entry(node).or_default().add(request);
         let until = self.usable_until.entry(node).or_insert(free_at);
         *until = free_at.min(*until);
+    }
+
+    pub(super) fn includes(&self, node: NodeHandle) -> bool {
+        self.on_nodes.contains_key(&node)
     }
 
     /// Returns the time by which a task's timeout must expire for it to use a node's reserved capacity, if any does.

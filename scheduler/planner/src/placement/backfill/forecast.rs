@@ -239,8 +239,9 @@ impl<'pass> Forecaster<'pass> {
         let likely_at = all_fit_at(&|occupant| self.likely_end(occupant));
         let expected_wait =
             all_fit_at(&|occupant| occupant.expected_end(self.since, self.now)).since(self.now);
-        let shadow_time =
-            free_at.or_else(|| self.estimated_shadow_time(model, pending, likely_at, occupants));
+        let shadow_time = free_at.or_else(|| {
+            self.estimated_shadow_time(model.state, pending.group.gang_size, likely_at, occupants)
+        });
 
         let mut withheld: BTreeMap<Slot, Resources> = BTreeMap::new();
         for node in &nodes {
@@ -248,15 +249,25 @@ impl<'pass> Forecaster<'pass> {
         }
         let accumulates = needs_several(model, &withheld, occupants);
 
-        // What will be released in time need not be free now.
-        for (node, amounts) in &mut withheld {
+        self.deduct_releases(&mut withheld, occupants, free_at, shadow_time);
+        Forecast { nodes, withheld, free_at, shadow_time, expected_wait, accumulates }
+    }
+
+    /// What will be released in time need not be free now.
+    fn deduct_releases(
+        &self,
+        withheld: &mut BTreeMap<Slot, Resources>,
+        occupants: &Occupants<'_>,
+        free_at: Option<Timestamp>,
+        shadow_time: Option<Timestamp>,
+    ) {
+        for (node, amounts) in withheld {
             for occupant in &occupants[node] {
                 if shadow_time.is_some_and(|at| self.counted_end(occupant, free_at) <= at) {
                     amounts.saturating_sub(occupant.request);
                 }
             }
         }
-        Forecast { nodes, withheld, free_at, shadow_time, expected_wait, accumulates }
     }
 
     fn likely_end(&self, occupant: &Occupant<'_>) -> Timestamp {
@@ -270,25 +281,72 @@ impl<'pass> Forecaster<'pass> {
     /// ones could replace each other forever. A single task holds just one node, and gains too little to take the risk.
     fn estimated_shadow_time(
         &self,
-        model: &ClusterModel<'_>,
-        pending: &PendingStep<'_>,
+        state: &State,
+        gang_size: u32,
         fits_at: Timestamp,
         occupants: &Occupants<'_>,
     ) -> Option<Timestamp> {
         let waits_for_older = fits_at.since(self.now) >= self.now.since(self.since);
-        if pending.group.gang_size == 1 || !waits_for_older {
+        if gang_size == 1 || !waits_for_older {
             return None;
         }
 
         // The tasks of an array end one by one, even if they started together, so they leave no extra nodes.
         let mut last = occupants.values().flatten().filter(|occupant| self.likely_end(occupant) == fits_at);
-        last.all(|occupant| runs_at_once(model.state, occupant.step)).then_some(fits_at)
+        last.all(|occupant| runs_at_once(state, occupant.step)).then_some(fits_at)
     }
 
     /// Returns the time from which a reservation counts on an attempt's capacity. A known end rests on timeouts alone.
     fn counted_end(&self, occupant: &Occupant<'_>, free_at: Option<Timestamp>) -> Timestamp {
         if free_at.is_some() { occupant.deadline } else { self.likely_end(occupant) }
     }
+}
+
+/// Returns [`Forecast::withheld`] for the recorded reservation of a step.
+pub(super) fn withheld_by(
+    state: &State,
+    step: &Step,
+    reservation: &Reservation,
+) -> Vec<(NodeHandle, Resources)> {
+    let now = state.time();
+    let forecaster = Forecaster { now, since: reservation.since, reserved: BTreeMap::new(), grants: &[] };
+    let by_node: Vec<_> = reservation.nodes.chunk_by(NodeHandle::eq).collect();
+
+    let mut withheld = BTreeMap::new();
+    let mut occupants = Occupants::new();
+    let mut likely_at = now;
+    for (slot, tasks) in by_node.iter().enumerate() {
+        let node = tasks[0];
+        let Some(record) = state.tables().nodes().get(node) else { continue };
+        let needed = state.request_of(step).times(u32::try_from(tasks.len()).unwrap_or(u32::MAX));
+        let running = state.index().attempts_on(node).filter_map(|attempt| {
+            Occupant::new(state, state.step_of_attempt(attempt), state.attempt(attempt).placed, now)
+        });
+        let mut running: Vec<_> = running.collect();
+        running.sort_by_key(|occupant| forecaster.likely_end(occupant));
+
+        let mut free = record.capacity.clone();
+        free.saturating_sub(state.index().used_on(node));
+        for occupant in &running {
+            if needed.fits_into(&free) {
+                break;
+            }
+            free.add(occupant.request);
+            likely_at = likely_at.max(forecaster.likely_end(occupant));
+        }
+        withheld.insert(slot, needed);
+        occupants.insert(slot, running);
+    }
+
+    let estimate =
+        forecaster.estimated_shadow_time(state, state.placed_together(step), likely_at, &occupants);
+    forecaster.deduct_releases(
+        &mut withheld,
+        &occupants,
+        reservation.free_at,
+        reservation.free_at.or(estimate),
+    );
+    withheld.into_iter().map(|(slot, amounts)| (by_node[slot][0], amounts)).collect()
 }
 
 /// Returns what a reservation made at `since` expects to be free on a node in less than `wait`.

@@ -27,12 +27,20 @@ impl<'a> Withholding<'a> {
             || withholds_quota(reservation, self.state.time(), self.timeout)
     }
 
-    /// Returns false if the step is certain to finish in time, or if the reservation for tasks of `request` has stalled.
-    pub(crate) fn holds_nodes(&self, reservation: &Reservation, request: &Resources) -> bool {
+    /// Returns what the reservation of `holder` withholds on its nodes. A node may be listed more than once.
+    pub(crate) fn on_nodes(&self, holder: &Step, reservation: &Reservation) -> Vec<(NodeHandle, Resources)> {
+        let request = self.state.request_of(holder);
         if reservation.kind == ReservationKind::Preempts {
-            return true;
+            return reservation.nodes.iter().map(|node| (*node, request.clone())).collect();
         }
+        if !self.holds_nodes(reservation, request) {
+            return Vec::new();
+        }
+        forecast::withheld_by(self.state, holder, reservation)
+    }
 
+    /// Returns false if the step is certain to finish in time, or if the reservation for tasks of `request` has stalled.
+    fn holds_nodes(&self, reservation: &Reservation, request: &Resources) -> bool {
         let now = self.state.time();
         if let Some((timeout, free_at)) = self.timeout.zip(reservation.free_at) {
             return now + timeout > free_at;

@@ -83,3 +83,29 @@ fn suggested_amounts_are_not_rounded_down() {
     leader.settle();
     assert_eq!(leader.suggestion(run, "--limit memory=").unwrap(), "2060Mi");
 }
+
+#[test]
+fn capacity_that_a_reservation_does_not_need_counts_as_free() {
+    for (running, waiting, spare) in [
+        (timeout(60, tasks(1, "5")), tasks(1, "6"), 2),
+        (tasks(1, "5"), gang(tasks(6, "1")), 2),
+        (tasks(1, "5"), tasks(1, "6"), 0),
+    ] {
+        let mut leader = TestLeader::with(&["8"], &["a"]);
+        leader.start("a", running);
+        let first = leader.submit("a", waiting);
+        let run = leader.submit("a", gang(tasks(3, "1")));
+        leader.settle();
+        assert_eq!(
+            leader.wait_reason(run),
+            format!("the gang needs capacity for 3 tasks, but only {spare} fit now")
+        );
+
+        leader.submit("a", gang(tasks(2, "1")));
+        assert_eq!(leader.pass(9).len(), spare);
+
+        // What is freed goes to the reservation first.
+        let last = leader.submit("a", tasks(1, "4"));
+        assert_eq!([first, last].map(|run| leader.suggestion(run, "on top of").is_some()), [false, true]);
+    }
+}
