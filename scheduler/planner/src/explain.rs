@@ -160,7 +160,11 @@ fn ready(state: &State, run: &Run, step: &Step) -> Option<WaitReason> {
         return Some(WaitReason::Placement { what: AWAITING_RESUME.to_owned() });
     }
     if step.restarting {
-        let what = "the gang restarts together, once its other tasks have stopped".to_owned();
+        let mut what = "the gang restarts together, once its other tasks have stopped".to_owned();
+        let finished = step.succeeded + step.skipped;
+        if finished > 0 {
+            what += &format!("; the {finished} that had finished will not run again");
+        }
         return first_retry(state, step).or(Some(WaitReason::Placement { what }));
     }
     if let Some(limit) = state.task_spec(step).placement.max_parallel.filter(|_| state.placeable(step) == 0) {

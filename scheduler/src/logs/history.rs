@@ -150,6 +150,13 @@ fn from_event(state: &State, event: StateEvent, vault: Option<&Vault>) -> Option
                 state.run_result(id).map(|reason| format!(": {}", reason.as_str())).unwrap_or_default();
             HistoryLine::of_run(state, run)?.with_text(Kind::Event, format!("run finished{reason}"))
         }
+        StateEvent::AttemptPlaced { attempt, .. } => {
+            let (step, left_out) = state.partial_restart(attempt)?;
+            let mut line = HistoryLine::of_run(state, step.run)?;
+            line.source.task.clone_from(&state.task_spec(step).name);
+            let text = format!("gang restarted without {left_out} of its tasks, which had finished");
+            line.with_text(Kind::Event, text)
+        }
         StateEvent::AttemptEnded { attempt, .. } => from_attempt_result(state, attempt, vault)?,
         StateEvent::FireDecided { job, logical_date } => {
             let OutcomeKind::Skipped(reason) = tables.outcomes().get(&(job, logical_date))?.kind else {
@@ -193,7 +200,6 @@ fn from_event(state: &State, event: StateEvent, vault: Option<&Vault>) -> Option
         | StateEvent::TaskReady(_)
         | StateEvent::TaskBackoff { .. }
         | StateEvent::TaskEnded(_)
-        | StateEvent::AttemptPlaced { .. }
         | StateEvent::AttemptStarted { .. }
         | StateEvent::AttemptStopping { .. }
         | StateEvent::RunCompacted { .. } => return None,

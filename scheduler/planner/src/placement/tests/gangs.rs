@@ -149,3 +149,22 @@ fn a_failure_uses_no_retry_if_a_peer_turns_out_to_be_lost() {
         assert_eq!(leader.cluster.result_of(run), Some(EndReason::FailedExit(1)));
     }
 }
+
+#[test]
+fn a_restart_reports_the_members_that_it_leaves_out() {
+    for (finished, expected) in [(0, vec![]), (2, vec![2])] {
+        let mut leader = TestLeader::with(&["4"], &["a"]);
+        let run = leader.start("a", gang(tasks(4, "1")));
+        leader.finish(run, finished);
+        leader.cluster.sleep(SECOND);
+        leader.end(leader.attempts_of(run)[0], EndReason::NodeLost);
+        assert_eq!(leader.wait_reason(run).contains("will not run again"), finished > 0);
+
+        // A member that finishes after the restart was not left out.
+        leader.settle();
+        let attempts = leader.attempts_of(run);
+        leader.finish(run, 1);
+        let reports = attempts.iter().filter_map(|attempt| leader.state().partial_restart(*attempt));
+        assert_eq!(reports.map(|(_, left_out)| left_out).collect::<Vec<_>>(), expected);
+    }
+}

@@ -18,6 +18,28 @@ impl State {
         if self.task_spec(step).placement.gang { self.stoppable_attempts(step) } else { vec![attempt] }
     }
 
+    /// If an attempt is the first of a gang's restart, returns its step and the number of finished tasks that the restart
+    /// has left out. Returns `None` if there are none.
+    pub fn partial_restart(&self, handle: AttemptHandle) -> Option<(&Step, usize)> {
+        let attempt = self.tables.attempts().get(handle).filter(|attempt| attempt.number > 1)?;
+        let step = self.tables.steps().get(self.tables.tasks().get(attempt.task)?.step)?;
+        self.tables.runs().get(step.run)?;
+        if step.succeeded + step.skipped == 0 || !self.task_spec(step).placement.gang {
+            return None;
+        }
+
+        // Attempts that are placed together have consecutive handles.
+        let tasks = step.task(0)..step.task(step.size);
+        let preceding = self.tables.attempts().get(AttemptHandle(handle.0.checked_sub(1)?));
+        if preceding.is_some_and(|other| other.placed == attempt.placed && tasks.contains(&other.task)) {
+            return None;
+        }
+
+        let left_out =
+            (0..step.size).filter(|index| self.latest_attempt(step, *index) < Some(handle)).count();
+        (left_out > 0).then_some((step, left_out))
+    }
+
     fn stoppable_attempts(&self, step: &Step) -> Vec<AttemptHandle> {
         let tasks = self.index.open_tasks_of(step).map(|task| self.task(task));
         let live = tasks.filter(|task| task.state == TaskState::Live).map(|task| task.latest);
