@@ -239,8 +239,9 @@ impl<'pass> Forecaster<'pass> {
         let likely_at = all_fit_at(&|occupant| self.likely_end(occupant));
         let expected_wait =
             all_fit_at(&|occupant| occupant.expected_end(self.since, self.now)).since(self.now);
+        let on_nodes = nodes.chunk_by(Slot::eq).flat_map(|tasks| &occupants[&tasks[0]]);
         let shadow_time = free_at.or_else(|| {
-            self.estimated_shadow_time(model.state, pending.group.gang_size, likely_at, occupants)
+            self.estimated_shadow_time(model.state, pending.group.gang_size, likely_at, on_nodes)
         });
 
         let mut withheld: BTreeMap<Slot, Resources> = BTreeMap::new();
@@ -279,12 +280,12 @@ impl<'pass> Forecaster<'pass> {
 
     /// A gang relies on an estimate only while it waits for an attempt that is older than its reservation, because newer
     /// ones could replace each other forever. A single task holds just one node, and gains too little to take the risk.
-    fn estimated_shadow_time(
+    fn estimated_shadow_time<'a, 'state: 'a>(
         &self,
         state: &State,
         gang_size: u32,
         fits_at: Timestamp,
-        occupants: &Occupants<'_>,
+        occupants: impl Iterator<Item = &'a Occupant<'state>>,
     ) -> Option<Timestamp> {
         let waits_for_older = fits_at.since(self.now) >= self.now.since(self.since);
         if gang_size == 1 || !waits_for_older {
@@ -292,7 +293,7 @@ impl<'pass> Forecaster<'pass> {
         }
 
         // The tasks of an array end one by one, even if they started together, so they leave no extra nodes.
-        let mut last = occupants.values().flatten().filter(|occupant| self.likely_end(occupant) == fits_at);
+        let mut last = occupants.filter(|occupant| self.likely_end(occupant) == fits_at);
         last.all(|occupant| runs_at_once(state, occupant.step)).then_some(fits_at)
     }
 
@@ -338,8 +339,12 @@ pub(super) fn withheld_by(
         occupants.insert(slot, running);
     }
 
-    let estimate =
-        forecaster.estimated_shadow_time(state, state.placed_together(step), likely_at, &occupants);
+    let estimate = forecaster.estimated_shadow_time(
+        state,
+        state.placed_together(step),
+        likely_at,
+        occupants.values().flatten(),
+    );
     forecaster.deduct_releases(
         &mut withheld,
         &occupants,
