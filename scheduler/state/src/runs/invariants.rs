@@ -396,5 +396,28 @@ pub(crate) fn check_runs(state: &State) -> Check {
 pub(crate) fn check_run_transition(before: &State, after: &State) -> Check {
     usage_grows_only_within_limits(before, after)?;
     only_borrowers_are_preempted(before, after)?;
+    gangs_start_together(before, after)?;
     permits_are_acquired_within_limits(before, after)
+}
+
+/// Checks that no task of a gang is placed while an earlier attempt of that gang is live.
+fn gangs_start_together(before: &State, after: &State) -> Check {
+    // A restored cluster may have found only a part of a gang on its nodes.
+    if after.restore().is_some() {
+        return Ok(());
+    }
+
+    let mut is_starting: BTreeMap<StepHandle, bool> = BTreeMap::new();
+    for attempt in after.index.live_attempts() {
+        let handle = after.task(after.attempt(attempt).task).step;
+        let step = after.step(handle);
+        if !after.task_spec(step).placement.gang {
+            continue;
+        }
+
+        let is_new = before.tables.attempts().get(attempt).is_none();
+        let is_like_peers = *is_starting.entry(handle).or_insert(is_new) == is_new;
+        ensure("the tasks of a gang start together", is_like_peers, || format!("{attempt:?} of {step:?}"))?;
+    }
+    Ok(())
 }

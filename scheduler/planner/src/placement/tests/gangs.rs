@@ -1,5 +1,6 @@
 //! A gang stops and restarts as a unit.
 
+use berth_state::testing::Fixture;
 use berth_types::command::{DrainRequest, RetryRun};
 
 use super::*;
@@ -166,5 +167,34 @@ fn a_restart_reports_the_members_that_it_leaves_out() {
         leader.finish(run, 1);
         let reports = attempts.iter().filter_map(|attempt| leader.state().partial_restart(*attempt));
         assert_eq!(reports.map(|(_, left_out)| left_out).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
+#[should_panic(expected = "the tasks of a gang start together")]
+fn an_invariant_notices_a_member_that_restarts_alone() {
+    let mut leader = TestLeader::with(&["4"], &["a"]);
+    let run = leader.start("a", gang(tasks(3, "1")));
+    leader.end(leader.attempts_of(run)[0], EndReason::NodeLost);
+
+    let handle = leader.cluster.step(run, 0);
+    let mut tables = leader.state().tables().clone();
+    Fixture(&mut tables).steps().update(handle, |step| step.restarting = false);
+    leader.cluster.state = State::from_tables(tables);
+    leader.planner = Planner::new(leader.state());
+    leader.pass(9);
+}
+
+#[test]
+fn a_member_cannot_be_retried_beside_its_running_peers() {
+    for (task, is_rejected) in [(gang(tasks(3, "1")), true), (tasks(3, "1"), false)] {
+        let mut leader = TestLeader::with(&["4"], &["a"]);
+        let run = leader.start("a", task);
+        leader.end(leader.attempts_of(run)[0], EndReason::StartFailed("no".into()));
+
+        let run = leader.state().run(run).id;
+        let retry = RetryRun { run, from: Vec::new(), current: false, downstream: false, repair: None };
+        let reply = leader.apply(Command::RetryRun(retry));
+        assert_eq!(matches!(reply, Reply::Rejected(_)), is_rejected, "{reply:?}");
     }
 }

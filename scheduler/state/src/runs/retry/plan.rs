@@ -110,10 +110,16 @@ impl Plan {
     ) -> Result<Plan, Rejection> {
         let tasks = &versions.spec().tasks;
         let setup = setup::plan(state, run, tasks, &mut actions)?;
-        let is_open = |at: &u16| state.step(run.step(*at)).state == StepState::Open;
-        if let Some(at) =
-            (0..run.steps).filter(is_open).find(|at| actions[usize::from(*at)] == StepAction::Reset)
-        {
+        let must_finish_first = |at: &u16| {
+            let step = state.step(run.step(*at));
+            match actions[usize::from(*at)] {
+                StepAction::Reset => step.state == StepState::Open,
+                // A task cannot rejoin the running tasks of its gang.
+                StepAction::Items(_) => step.live > 0 && state.task_spec(step).placement.gang,
+                StepAction::Keep | StepAction::Reopen => false,
+            }
+        };
+        if let Some(at) = (0..run.steps).find(must_finish_first) {
             return Err(still_running(run, &tasks[usize::from(at)].name));
         }
         let is_live = run.state == RunState::Active;

@@ -97,6 +97,10 @@ fn place(cx: &mut Change<'_>, placement: &Placement) -> Result<Placed, Rejection
     let step = cx.state.step(step_handle);
     let run = cx.state.run(step.run);
     check_ready(cx, handle, step)?;
+    // A manual retry can take several log entries to requeue all tasks of a gang.
+    if step.to_retry() > 0 && cx.state.task_spec(step).placement.gang {
+        return Err(Rejection::NotReady);
+    }
     cx.state.task_spec(step).executor().ok_or(Rejection::NotReady)?;
     let spec = cx.state.spec_record(run.spec);
     let position = usize::from(step.position);
