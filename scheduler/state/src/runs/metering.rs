@@ -3,20 +3,22 @@
 //! The state is constant between commands, so no timer is needed: the first command in each second accounts
 //! for all whole seconds since the previous command.
 
+mod contention;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeBounds};
 
 use berth_types::id::TenantHandle;
-use berth_types::model::{Attempt, TenantDay, USAGE_RETENTION_DAYS};
-use berth_types::time::Timestamp;
+use berth_types::model::{TenantDay, USAGE_RETENTION_DAYS};
+use berth_types::time::{Millis, Timestamp};
 
 use super::tables;
-use crate::store::{Balance, Party};
+use crate::store::Balance;
 use crate::{State, cluster};
 
+pub(super) use contention::count_contended_usage;
+
 const DAY_S: u64 = 86_400;
-/// The number of waiting tenants that are examined when an attempt ends.
-const RIVALS_EXAMINED: usize = 16;
 
 /// Returns each tenant's total usage for the last `days` days, including today, and the start of that period.
 pub fn sums(state: &State, days: u64, now: Timestamp) -> (BTreeMap<TenantHandle, TenantDay>, Timestamp) {
@@ -43,6 +45,9 @@ pub(crate) fn meter_until(state: &mut State, now: Timestamp) {
     if until <= from {
         return;
     }
+
+    contention::count_idle_reservations(state, Millis::from_secs(until - from));
+
     let oldest = (until / DAY_S + 1).saturating_sub(USAGE_RETENTION_DAYS);
     let owed = owed(state);
     let quotas = state.index.quotas.clone();
@@ -66,38 +71,6 @@ pub(crate) fn delete_days(state: &mut State, range: impl RangeBounds<(u64, Tenan
     for key in old {
         let used = tables::tenant_days::remove(state, &key).map(|day| day.used).unwrap_or_default();
         used.into_keys().for_each(|resource| cluster::release_resource(state, resource));
-    }
-}
-
-/// Adds an attempt that ends now to its tenant's recent usage, if another tenant is waiting that could use its node.
-pub(super) fn count_contended_usage(state: &mut State, attempt: &Attempt, tenant: TenantHandle) {
-    let quotas = &state.index.quotas;
-    let node = state.node(attempt.node);
-    let could_run = |rival| {
-        state.may_run_on(rival, node)
-            && state.contending_steps(rival).any(|step| {
-                let class = state.class(state.step_class(step));
-                class.unmet_by(node).is_none() && class.resources.fits_into(&node.capacity)
-            })
-    };
-
-    // A subtree is charged only for keeping a tenant outside it waiting.
-    let mut parties: Vec<Party> = Vec::new();
-    let later = state.waiting_tenants(TenantHandle(tenant.0 + 1));
-    let earlier = state.waiting_tenants(TenantHandle(0)).take_while(|rival| *rival < tenant);
-    for rival in later.chain(earlier).take(RIVALS_EXAMINED) {
-        if quotas.side(tenant, rival).count() > parties.len() && could_run(rival) {
-            parties = quotas.side(tenant, rival).collect();
-        }
-        if parties.last() == Some(&Party::Tree(quotas.top(tenant))) {
-            break;
-        }
-    }
-
-    let duration = state.time().since(attempt.placed);
-    for party in parties {
-        let used = state.class(attempt.class).resources.clone();
-        cluster::add_recent_usage(state, party, &used, duration);
     }
 }
 

@@ -87,7 +87,9 @@ fn a_stalled_reservation_does_not_starve_other_large_tasks() {
     leader.start("small", tasks(1, "1"));
     let small = leader.start_stream("small", Millis::from_secs(60));
     leader.submit("a", tasks(1, "4"));
-    leader.run_for(12, Millis::from_secs(60), [(small, 3)]);
+
+    // The other tenant first makes up for the ten minutes in which the node was held idle.
+    leader.run_for(30, Millis::from_secs(60), [(small, 3)]);
     let second = leader.submit("a", tasks(1, "3"));
     leader.run_for(4, Millis::from_secs(60), [(small, 3)]);
     assert_eq!(leader.wait_reason(second), "");

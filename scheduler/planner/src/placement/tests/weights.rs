@@ -1,6 +1,15 @@
 //! Weights hold over time, and count only the usage that others could have had.
 
+use berth_state::Party;
+
 use super::*;
+
+impl TestLeader {
+    fn has_recent_usage(&self, tenant: &str) -> bool {
+        let tenant = self.state().tenant_named(tenant).unwrap();
+        self.state().recent_usage(Party::Tree(tenant)).next().is_some()
+    }
+}
 
 #[test]
 fn many_short_tasks_in_the_past_do_not_delay_a_tenant() {
@@ -133,4 +142,45 @@ fn weights_hold_among_overdue_steps_in_a_small_pool() {
     let durations: [_; 17] = std::array::from_fn(|at| (old.get(at).copied().unwrap_or(array), 1));
     let [.., hours] = leader.run_for(40, HOUR, durations);
     assert!((28..=34).contains(&hours), "{hours}");
+}
+
+#[test]
+fn a_tenant_pays_for_holding_much_of_the_cluster_idle_while_others_could_use_it() {
+    for (in_the_way, waiting, is_charged) in [
+        ("1", tasks(99, "1"), true),
+        ("3", tasks(99, "1"), false),
+        ("1", tasks(99, "3.5"), false),
+        ("1", on_node("absent", tasks(99, "1")), false),
+    ] {
+        for whole_cluster in [tasks(1, "4"), gang(tasks(4, "1"))] {
+            let mut leader = TestLeader::with(&["4"], &["small", "large"]);
+            let running = leader.start("small", tasks(1, in_the_way));
+            let first = leader.submit("large", whole_cluster.clone());
+            let second = leader.submit("large", whole_cluster);
+            leader.submit("small", waiting.clone());
+            leader.run_for(1, Millis::from_secs(60), [(running, 1)]);
+            assert_eq!(leader.has_recent_usage("large"), is_charged, "{in_the_way} {waiting:?}");
+
+            leader.run_for(1, SECOND, [(first, 1)]);
+            assert_eq!(leader.attempts_of(second).is_empty(), is_charged, "{in_the_way} {waiting:?}");
+        }
+    }
+}
+
+#[test]
+fn metering_examines_a_bounded_amount_of_constraints() {
+    for (long_constraints, is_charged) in [(2, false), (20, true)] {
+        let mut leader = TestLeader::with(&["1"], &["a", "b"]);
+        let met = (0..long_constraints).map(|number| format!("a{number} != {}", "x".repeat(1000)));
+        let all = met.chain(["zone == absent".to_owned()]);
+        let constraints = all.map(|text| Constraint::parse(&text).unwrap()).collect();
+        let task = TaskSpec { constraints, ..tasks(1, "1") };
+        for _ in 0..8 {
+            leader.submit("b", task.clone());
+        }
+
+        let run = leader.start("a", tasks(1, "1"));
+        leader.run_for(1, SECOND, [(run, 1)]);
+        assert_eq!(leader.has_recent_usage("a"), is_charged);
+    }
 }
