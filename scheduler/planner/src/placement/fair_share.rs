@@ -1,6 +1,7 @@
 //! Weighted fair sharing: the order in which tenants and their pending tasks are served.
 
 mod contention;
+mod lottery;
 mod overdue;
 mod private_pools;
 
@@ -23,6 +24,7 @@ use super::cluster_model::node_set::NodeSet;
 use super::cluster_model::{ClusterModel, PendingStep};
 use contention::Rivals;
 use overdue::Overdue;
+use private_pools::Pool;
 
 /// The result of trying to place a tenant's first pending step.
 pub(super) enum ServeResult {
@@ -56,6 +58,7 @@ pub(super) fn serve_all<'a>(
     while let Some(at) = fair_queue.next() {
         let cursor = &mut cursors[at].1;
         let (position, pending) = cursor.first.as_mut().expect("a queued tenant has a pending task");
+        let before = pending.assigned.len();
         // A task that lacks permits is not demand for nodes, so it must not reserve or preempt anything.
         let result = if model.permits.allows(pending.group) {
             serve(model, *position, pending)
@@ -63,6 +66,7 @@ pub(super) fn serve_all<'a>(
             model.permits.keep_for(pending.group);
             ServeResult::Blocked
         };
+        let assigned = pending.assigned.get(before).copied();
         match result {
             ServeResult::Stop => return,
             ServeResult::Blocked if model.is_narrowed(pending) => cursor.skip_step(model),
@@ -74,6 +78,9 @@ pub(super) fn serve_all<'a>(
             }
         }
         fair_queue.advance(&model.quotas, request(cursor));
+        if let Some(node) = assigned {
+            fair_queue.note_assignment(node);
+        }
     }
 }
 
@@ -102,6 +109,8 @@ struct FairQueue<'a> {
     total: Resources,
     /// The overdue steps that have not had their turn in this pass.
     overdue: BTreeMap<StepHandle, Overdue>,
+    /// The private pool whose members go first until a task is assigned outside it.
+    lottery_winner: Option<Pool>,
 }
 
 /// A tenant's next task or gang.
@@ -139,6 +148,8 @@ struct SortKey<'a> {
     has_to_borrow: bool,
     /// Since when the next step has waited if it goes first for its age, and otherwise [`Timestamp::MAX`].
     overdue_since: Timestamp,
+    /// Whether the tenant is not a member of [`FairQueue::lottery_winner`].
+    lost_lottery: bool,
     /// The tenant's weighted share of the cluster. It counts all usage if the next task fits within the
     /// guarantee, and otherwise only the usage above the guarantee. For a tenant that is ahead of its siblings, it
     /// includes the next task, so that capacity which cannot be divided by weight goes to the others.
@@ -167,6 +178,7 @@ impl<'a> FairQueue<'a> {
             at_root: BinaryHeap::new(),
             total,
             overdue: BTreeMap::new(),
+            lottery_winner: None,
         };
         let mut known = BTreeMap::new();
         let mut requests = BTreeMap::new();
@@ -318,6 +330,7 @@ impl<'a> FairQueue<'a> {
             overdue_since: self
                 .overdue_since(&self.branches[at], next.step, balance)
                 .unwrap_or(Timestamp::MAX),
+            lost_lottery: self.lottery_winner.as_ref().is_none_or(|pool| !pool.has_member(at)),
             share,
             loses_ties: !exceeds_fair_share || balance.used == *uncontended,
             recent: Share::new(recent_us, weight),

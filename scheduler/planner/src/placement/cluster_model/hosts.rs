@@ -295,12 +295,17 @@ impl Hosts {
     ) -> Resources {
         let mut nodes = self.for_class(state, class);
         self.retain_admitting(&mut nodes, state, tenant);
-        if let Some(capacity) = self.capacity_of.get(&nodes) {
+        self.capacity_of(&nodes)
+    }
+
+    /// Returns the total capacity of some nodes.
+    pub(in crate::placement) fn capacity_of(&mut self, nodes: &NodeSet) -> Resources {
+        if let Some(capacity) = self.capacity_of.get(nodes) {
             return capacity.clone();
         }
 
-        let capacity = self.total_of(&nodes);
-        self.capacity_of.insert(nodes, capacity.clone());
+        let capacity = self.total_of(nodes);
+        self.capacity_of.insert(nodes.clone(), capacity.clone());
         capacity
     }
 
@@ -371,7 +376,7 @@ impl Hosts {
     }
 
     /// Retains the nodes on which the request fits.
-    pub(super) fn retain_fitting(&self, nodes: &mut NodeSet, request: &Resources) {
+    pub(in crate::placement) fn retain_fitting(&self, nodes: &mut NodeSet, request: &Resources) {
         for (resource, amount) in request.iter() {
             self.free_capacity
                 .get(&resource)

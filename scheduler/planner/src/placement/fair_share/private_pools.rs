@@ -16,19 +16,41 @@ const POOLS_MAX: usize = 16;
 /// Recent usage is not recorded by pool, so a member may exceed the mean by one part in this many for its tasks elsewhere.
 const TOLERANCE_PARTS: u128 = 10;
 
+/// Nodes that the same branches wait for.
+#[derive(Clone)]
+pub(super) struct Pool {
+    pub(super) nodes: NodeSet,
+    /// Those branches, in ascending order.
+    pub(super) members: Vec<usize>,
+    pub(super) is_private: bool,
+}
+
+impl Pool {
+    pub(super) fn has_member(&self, branch: usize) -> bool {
+        self.members.binary_search(&branch).is_ok()
+    }
+}
+
 impl FairQueue<'_> {
     /// Finds the private pools among the branches in `rivals`. `wanted` holds the nodes that each branch waits for.
     pub(super) fn discount_private_pools(&mut self, hosts: &mut Hosts, rivals: &[usize], wanted: &[NodeSet]) {
-        for pool in partition(rivals.iter().map(|at| &wanted[*at]).collect()) {
-            let Some(first) = pool.iter().next() else { continue };
-            let members: Vec<_> = rivals.iter().copied().filter(|at| wanted[*at].contains(first)).collect();
-            if !(2..rivals.len()).contains(&members.len())
-                || !bars_someone(self.state, self.state.node(hosts.handle(first)))
-            {
-                continue;
-            }
+        let mut pools = Vec::new();
+        for nodes in partition(rivals.iter().map(|at| &wanted[*at]).collect()) {
+            let Some(first) = nodes.iter().next() else { continue };
+            let mut members: Vec<_> =
+                rivals.iter().copied().filter(|at| wanted[*at].contains(first)).collect();
+            members.sort_unstable();
 
-            self.discount(&members, &usage_on(self.state, hosts, &pool));
+            let is_private = (2..rivals.len()).contains(&members.len())
+                && bars_someone(self.state, self.state.node(hosts.handle(first)));
+            if is_private {
+                self.discount(&members, &usage_on(self.state, hosts, &nodes));
+            }
+            pools.push(Pool { nodes, members, is_private });
+        }
+
+        if self.lottery_winner.is_none() && pools.iter().any(|pool| pool.is_private) {
+            self.lottery_winner = pools.iter().find_map(|shared| self.hold_lottery(hosts, shared, &pools));
         }
     }
 

@@ -99,6 +99,33 @@ fn a_private_pool_of_two_tenants_does_not_starve_them_in_the_shared_pool() {
 }
 
 #[test]
+fn the_members_of_a_private_pool_get_their_turns_in_a_shared_slot() {
+    for (is_bound, weight, both_wait, outsider_percent) in
+        [(true, 1, true, 33), (false, 1, false, 50), (true, 3, false, 75)]
+    {
+        let mut leader = TestLeader::with(&["1"], &["a", &format!("b weight={weight}"), "c"]);
+        let mut node = test_node("own");
+        node.facts.capacity = amounts("64");
+        if is_bound {
+            node.facts.tenants.extend(["a", "c"].map(str::to_owned));
+        }
+        leader.node(node);
+
+        let on = |node, request| on_node(node, tasks(999, request));
+        let [own_a, own_c] = ["a", "c"].map(|tenant| leader.submit(tenant, on("own", "32")));
+        let [a, b] = ["a", "b"].map(|tenant| leader.submit(tenant, on("n0", "1")));
+        let c = leader.submit("c", on(if both_wait { "n0" } else { "absent" }, "1"));
+        let [own_a, own_c, a, b, c] =
+            leader.run_for(100, SECOND, [(own_a, 5), (own_c, 5), (a, 1), (b, 1), (c, 1)]);
+
+        let case = format!("{is_bound} {weight}: {own_a} and {own_c}; {a}, {b} and {c}");
+        assert!(b.abs_diff(outsider_percent) <= 15, "{case}");
+        assert!(a >= 10 && (c >= 10 || !both_wait), "{case}");
+        assert!(own_a.abs_diff(own_c) <= 10, "{case}");
+    }
+}
+
+#[test]
 fn old_usage_is_forgotten() {
     for (hours, running) in [(0, [0, 1]), (72, [1, 0])] {
         let mut leader = TestLeader::with(&["1"], &["a", "b"]);
