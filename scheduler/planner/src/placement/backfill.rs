@@ -1,8 +1,8 @@
 //! Backfilling, after EASY (Lifka, "The ANL/IBM SP Scheduling System", JSSPP 1995); see `docs/adr/0170`.
 //!
 //! A step that does not fit at its turn reserves the capacity that will be free first. A later task may use that
-//! capacity only if it is expected to finish before it is needed. Every pass chooses the nodes anew. The state records
-//! a reservation so that it keeps its turn, and so that every server can explain it.
+//! capacity only if it is expected to finish before it is needed. Every pass chooses the nodes anew, within a budget.
+//! The state records a reservation so that it keeps its turn, and so that every server can explain it.
 
 mod forecast;
 mod history;
@@ -50,6 +50,8 @@ pub(super) struct Backfill<'a> {
     examined: BTreeMap<TenantHandle, usize>,
     /// The number of searches that the pass may still make for steps without a recorded reservation.
     searches_left: usize,
+    /// The number of tasks with a recorded reservation for which the pass may still look for better nodes.
+    movable_tasks: usize,
     patience: OnceCell<Millis>,
     services: OnceCell<BTreeMap<NodeHandle, Resources>>,
     /// The quota usage and capacity of the cluster if only services were running.
@@ -113,6 +115,7 @@ impl<'a> Backfill<'a> {
             blocked: Vec::new(),
             examined: BTreeMap::new(),
             searches_left: searches,
+            movable_tasks: searches.max(1) * TASKS_PER_SEARCH as usize,
             services: OnceCell::new(),
             idle: OnceCell::new(),
             patience: OnceCell::new(),
@@ -303,13 +306,13 @@ impl<'a> Backfill<'a> {
             let is_stalled = !ends_soon(free_at, self.now) && !quota::is_held_at(waited);
             (forecast, is_stalled)
         } else {
-            if recorded.is_none() {
-                let searches = group.gang_size.div_ceil(TASKS_PER_SEARCH) as usize;
-                self.searches_left = self.searches_left.saturating_sub(searches);
-            }
-
             let forecaster = Forecaster::new(model, self.now, recorded, grants);
-            let forecast = forecaster.choose_nodes(model, &pending, &self.unreserved(&eligible))?;
+            let nodes = self.unreserved(&eligible);
+            let forecast = if self.spend_on_search(blocked) {
+                forecaster.choose_nodes(model, &pending, &nodes)?
+            } else {
+                forecaster.keep_nodes(model, &pending, &nodes)?
+            };
             let is_stalled = self.is_stalled(model, &forecast, waited);
             (forecast, is_stalled)
         };
@@ -334,6 +337,20 @@ impl<'a> Backfill<'a> {
             eligible,
             forecast,
         })
+    }
+
+    /// Charges for a search for nodes. Returns false if a recorded reservation has to stay where it is instead.
+    fn spend_on_search(&mut self, blocked: &Blocked<'_>) -> bool {
+        let tasks = blocked.group.gang_size;
+        if blocked.recorded.is_none() {
+            self.searches_left = self.searches_left.saturating_sub(tasks.div_ceil(TASKS_PER_SEARCH) as usize);
+            return true;
+        }
+
+        // A single task is cheap to move, and must not be held in place by the gangs of other tenants.
+        let may_move = tasks == 1 || self.movable_tasks > 0;
+        self.movable_tasks = self.movable_tasks.saturating_sub(tasks as usize);
+        may_move
     }
 
     /// A task without a timeout is assumed to run as long as the longest recent one. It is therefore admitted only if the

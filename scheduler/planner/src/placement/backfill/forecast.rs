@@ -135,7 +135,7 @@ impl<'pass> Forecaster<'pass> {
         // Of all that will be free by the shadow time, take what is released last. The rest is EASY's "extra nodes".
         let mut in_time = Vec::new();
         for (&node, occupants) in &mut occupants {
-            let times = fit_times(model, pending, node, occupants, |occupant| {
+            let times = fit_times(model, pending, node, tasks_per_node(pending), occupants, |occupant| {
                 self.counted_end(occupant, forecast.free_at)
             });
             in_time.extend(times.into_iter().filter(|at| *at <= shadow_time).map(|at| (at, node)));
@@ -146,6 +146,28 @@ impl<'pass> Forecaster<'pass> {
         else {
             return Some(forecast);
         };
+        Some(self.forecast(model, pending, nodes, &mut occupants))
+    }
+
+    /// Forecasts for the recorded nodes, without a search. Returns `None` unless they are among `nodes` and still suffice.
+    pub(super) fn keep_nodes(
+        &self,
+        model: &ClusterModel<'_>,
+        pending: &PendingStep<'_>,
+        nodes: &NodeSet,
+    ) -> Option<Forecast> {
+        let eligible = self.reserved.keys().copied().filter(|node| nodes.contains(*node));
+        let mut occupants = self.occupants(model, eligible.collect());
+
+        let mut kept = Vec::new();
+        for (&node, occupants) in &mut occupants {
+            let times = fit_times(model, pending, node, self.reserved[&node], occupants, |occupant| {
+                occupant.deadline
+            });
+            kept.extend(std::iter::repeat_n(node, times.len()));
+        }
+
+        let nodes = model.first_feasible(pending, kept)?;
         Some(self.forecast(model, pending, nodes, &mut occupants))
     }
 
@@ -207,9 +229,11 @@ impl<'pass> Forecaster<'pass> {
         // of the time waited so far, or the reservation could wander forever.
         let move_cost = Millis(self.now.since(self.since).0 / 2);
         let [staying, moving] = [Millis(0), move_cost].map(|cost| {
-            fit_times(model, pending, node, occupants, |occupant| match occupant.deadline {
-                Timestamp::MAX => self.likely_end(occupant) + cost,
-                deadline => deadline,
+            fit_times(model, pending, node, tasks_per_node(pending), occupants, |occupant| {
+                match occupant.deadline {
+                    Timestamp::MAX => self.likely_end(occupant) + cost,
+                    deadline => deadline,
+                }
             })
         });
 
@@ -231,7 +255,7 @@ impl<'pass> Forecaster<'pass> {
         let mut all_fit_at = |end: &dyn Fn(&Occupant<'_>) -> Timestamp| {
             let times = nodes.chunk_by(Slot::eq).map(|tasks| {
                 let occupants = occupants.entry(tasks[0]).or_default();
-                fit_times(model, pending, tasks[0], occupants, end)[tasks.len() - 1]
+                fit_times(model, pending, tasks[0], tasks.len(), occupants, end)[tasks.len() - 1]
             });
             times.fold(self.now, Timestamp::max)
         };
@@ -370,11 +394,16 @@ pub(super) fn free_within(state: &State, node: NodeHandle, since: Timestamp, wai
     free
 }
 
+fn tasks_per_node(pending: &PendingStep<'_>) -> usize {
+    if pending.group.one_per_node { 1 } else { pending.group.gang_size as usize }
+}
+
 /// Returns when each further task fits on a node if its occupants finish at `end`. The time is zero if it fits now.
 fn fit_times(
     model: &ClusterModel<'_>,
     pending: &PendingStep<'_>,
     node: Slot,
+    tasks_max: usize,
     occupants: &mut [Occupant<'_>],
     end: impl Fn(&Occupant<'_>) -> Timestamp,
 ) -> Vec<Timestamp> {
@@ -384,8 +413,7 @@ fn fit_times(
     let mut at = Timestamp(0);
     let mut times = Vec::new();
 
-    let tasks_max = if pending.group.one_per_node { 1 } else { pending.group.gang_size };
-    for tasks in 1..=tasks_max {
+    for tasks in (1..=pending.group.gang_size).take(tasks_max) {
         while !fits_after(model, node, &pending.request.times(tasks), &released) {
             let Some(occupant) = occupants.next() else { return times };
             released.add(occupant.request);

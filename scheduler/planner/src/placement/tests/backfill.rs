@@ -220,6 +220,33 @@ fn a_large_gang_leaves_further_searches_to_the_preemption_pass() {
     }
 }
 
+#[test]
+fn recorded_gangs_beyond_the_budget_hold_their_nodes_until_the_preemption_pass_moves_them() {
+    for (size, request, placed) in [(4, "1", 1), (1000, "0.004", 0)] {
+        let mut leader = TestLeader::with(&["4", "4", "4", "4", "99"], &["long", "a", "b", "c", "small"]);
+        for (tenant, node) in [("a", "n0"), ("b", "n1")] {
+            leader.start("long", on_node(node, tasks(2, "1")));
+            leader.submit(tenant, on_node(node, gang(tasks(size, request))));
+            leader.run_for(1, SECOND, []);
+        }
+
+        leader.start("long", on_node("n2", timeout(600, tasks(3, "1"))));
+        let longest = leader.start("long", on_node("n3", timeout(900, tasks(1, "3"))));
+        leader.start("long", on_node("n3", timeout(60, tasks(1, "1"))));
+        let constraints = vec![Constraint::parse("name in (n2, n3)").unwrap()];
+        leader.submit("c", TaskSpec { constraints, ..gang(tasks(2, "2")) });
+        leader.settle();
+
+        // The last gang has reserved `n2`, but now `n3` will be free sooner.
+        leader.finish(longest, 1);
+        leader.submit("small", on_node("n2", tasks(1, "1")));
+        assert_eq!(leader.pass(9).len(), placed, "{size}");
+
+        leader.settle();
+        assert_eq!(leader.running(["small"]), [1], "{size}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
