@@ -10,12 +10,13 @@ use crate::host::Host;
 use crate::setup::{Environment, Lifetime, Prerequisite};
 use crate::workspace;
 
-const BENCHMARKS: [&str; 20] = [
+const BENCHMARKS: [&str; 21] = [
     "all",
     "array",
     "group",
     "growth",
     "cluster",
+    "container",
     "transfers",
     "failover",
     "fires",
