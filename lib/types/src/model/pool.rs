@@ -98,7 +98,7 @@ canonical!(PoolFailure { 1: cause, 2: at, 3: repeats });
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PoolFailureCause {
-    /// An instance did not register within the start timeout.
+    /// An instance did not register within the start timeout, or came up unhealthy.
     NoNode,
     /// An instance registered without these parts of the shape.
     Missing(Vec<String>),
