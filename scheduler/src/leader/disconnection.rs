@@ -28,6 +28,8 @@ pub(super) struct Disconnections {
     settled: bool,
     /// The end of the extended grace periods at the last scan.
     grace_extended_until: Timestamp,
+    /// The term of the latest command at the last scan.
+    term: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -49,6 +51,7 @@ impl Disconnections {
             in_maintenance: BTreeMap::new(),
             settled: false,
             grace_extended_until: state.tables().header.grace_extended_until,
+            term: state.tables().header.term,
         };
         for node in state.index().disconnected() {
             disconnections.refresh(state, *node, now + lease);
@@ -123,12 +126,13 @@ impl Disconnections {
             return None;
         }
 
-        // The return of some nodes shortens the grace periods of the others.
-        let extended_until = state.tables().header.grace_extended_until;
-        if extended_until < self.grace_extended_until {
+        // The return of some nodes shortens the grace periods of the others, and a leader's first command moves them all.
+        let header = &state.tables().header;
+        if header.grace_extended_until < self.grace_extended_until || header.term != self.term {
             self.reconcile(state, now.monotonic);
         }
-        self.grace_extended_until = extended_until;
+        self.grace_extended_until = header.grace_extended_until;
+        self.term = header.term;
 
         for (node, disconnection) in &mut self.nodes {
             let in_maintenance = match self.in_maintenance.get(node) {

@@ -176,9 +176,15 @@ pub(super) fn drain_node(
     if request.is_none() {
         check_instance_not_leaving(cx, name)?;
     }
+
+    // The start of a drain decides which runs may still finish on the node, so repeating the request must not move it.
+    let since = match &cx.state.node(handle).drain {
+        Some(drain) if !drain.cordon => drain.since,
+        Some(_) | None => cx.now,
+    };
     let drain = request.map(|request| Drain {
         by: cx.actor.clone(),
-        since: cx.now,
+        since,
         deadline: request.stop_after.map(|duration| cx.now + duration),
         force: request.force,
         cordon: false,

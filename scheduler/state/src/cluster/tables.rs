@@ -39,6 +39,7 @@ tables! {
         /// Disconnected nodes that may still have running attempts.
         index pub disconnected: OrdSet<NodeHandle> =
             |&handle, node| node.disconnected_since().map(|_| handle);
+        index pub(crate) draining: OrdSet<NodeHandle> = |&handle, node| node.is_draining().then_some(handle);
         charge node_bytes = |_, node| Some(node.facts.memory());
     },
     /// The names of deleted nodes, to which finished attempts still refer.

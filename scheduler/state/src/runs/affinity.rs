@@ -86,12 +86,14 @@ impl State {
     /// Returns the runs in progress that use a volume on this node, but do not have their run directory there.
     pub fn runs_held_by_volumes(&self, node: NodeHandle) -> impl Iterator<Item = RunHandle> + '_ {
         let here = FileLocation::Node(node);
-        let has_volumes = self.tables.volumes().iter().any(|(_, volume)| volume.files == here);
+        let has_volumes = next_volume_owner(self, node, TenantHandle(0)).is_some();
         let running = has_volumes.then(|| self.index.running_runs().iter()).into_iter().flatten();
 
         running.map(|(.., run)| *run).filter(move |run| {
             let run = self.run(*run);
-            run.cause.instance_index().is_none()
+            let tenant = self.job(run.job).tenant;
+            next_volume_owner(self, node, tenant) == Some(tenant)
+                && run.cause.instance_index().is_none()
                 && run.files.as_ref() != Some(&here)
                 && volume_homes(self, run).any(|home| home == node)
         })
@@ -113,7 +115,7 @@ impl State {
     /// Returns the draining nodes that let a run finish, because they have its run directory or one of its volumes.
     pub fn draining_homes(&self, run: RunHandle) -> Vec<NodeHandle> {
         let Some(run) = self.tables.runs().get(run) else { return Vec::new() };
-        if run.cause.instance_index().is_some() {
+        if self.index.draining().is_empty() || run.cause.instance_index().is_some() {
             return Vec::new();
         }
 
@@ -170,6 +172,12 @@ impl State {
     pub fn volume(&self, tenant: TenantHandle, name: &str) -> Option<&Volume> {
         self.tables.volumes().get(&(tenant, name.to_owned()))
     }
+}
+
+/// Returns the first tenant in handle order, beginning at `from`, that has a volume on a node.
+fn next_volume_owner(state: &State, node: NodeHandle, from: TenantHandle) -> Option<TenantHandle> {
+    let (home, tenant, _) = state.index.local_volumes().get_next(&(node, from, String::new()))?;
+    (*home == node).then_some(*tenant)
 }
 
 /// Returns the node of each volume that one of a run's tasks mounts.

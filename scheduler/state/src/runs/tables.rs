@@ -127,6 +127,12 @@ tables! {
     50: done_tasks: HotTable<TaskHandle, DoneTask>,
     /// Persistent tenant directories that outlive runs, by name.
     60: volumes: ColdTable<(TenantHandle, String), Volume> {
+        /// The volumes that are on only one node.
+        index pub(crate) local_volumes: OrdSet<(NodeHandle, TenantHandle, String)> =
+            |(tenant, name), volume| match volume.files {
+                FileLocation::Node(node) => Some((node, *tenant, name.clone())),
+                FileLocation::Shared(_) => None,
+            };
         charge volumes = |&(tenant, _), _| Some((tenant, 1));
     },
     /// Node ports that are published for running containers.

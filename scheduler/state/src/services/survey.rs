@@ -217,13 +217,18 @@ impl Surveyor<'_> {
         if node.unschedulable_reason().is_none() {
             return true;
         }
+        if !has_instance || !node.owns_name() {
+            return false;
+        }
+
         // The other tasks on a draining node may depend on the instance, so it leaves last.
         let mut attempts = state.index.attempts_on(handle).inspect(|_| self.charge(READS_PER_NODE));
-        has_instance
-            && node.owns_name()
-            && (!node.is_draining()
-                || state.drain_awaits_runs(handle)
-                || attempts.any(|attempt| !state.is_per_node(attempt)))
+        if !node.is_draining() || attempts.any(|attempt| !state.is_per_node(attempt)) {
+            return true;
+        }
+
+        self.charge(state.index.running_runs().len());
+        state.drain_awaits_runs(handle)
     }
 
     /// Returns true if nothing can start on a node, not even in place of an instance that runs there.

@@ -363,6 +363,11 @@ fn draining_node_finishes_only_the_earlier_runs_that_use_its_volume() {
     leader.apply(Command::DrainNode { node: "n1".into(), drain });
     leader.run(test_job("later", vec![mounting(test_task("a", &[]))]));
 
+    // Repeating the request does not admit the later run.
+    leader.cluster.sleep(Millis(1));
+    let drain = Some(DrainRequest { stop_after: None, force: false });
+    leader.apply(Command::DrainNode { node: "n1".into(), drain });
+
     let node = leader.state().node_named("n1").unwrap();
     for task in ["b", "c"] {
         assert!(!leader.state().is_drained(node), "before {task}");

@@ -144,6 +144,7 @@ fn has_delivered_since(cx: &Change<'_>, instance: &Instance) -> bool {
     cx.state.pool_instances(&instance.pool).any(|(name, other)| {
         other.requested >= instance.requested
             && other.registered.is_some()
+            && cx.state.node_named(name).is_some()
             && cx.state.instance_problem(name).is_none()
     })
 }

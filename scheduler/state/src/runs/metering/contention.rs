@@ -20,6 +20,8 @@ const CONSTRAINT_BYTES_EXAMINED: usize = 8 << 10;
 const LOOKUP_BYTES: usize = 16;
 /// A reservation is free of charge while it holds at most one part in this many of each resource idle.
 const IDLE_PARTS: u64 = 4;
+/// A leader proposes a command at least this often, so a longer pause is an outage, in which nothing could be placed.
+const IDLE_CHARGE_MAX: Millis = Millis::from_secs(3600);
 
 /// Adds an attempt that ends now to its tenant's recent usage, if another tenant is waiting that could use its node.
 pub(in crate::runs) fn count_contended_usage(state: &mut State, attempt: &Attempt, tenant: TenantHandle) {
@@ -37,7 +39,7 @@ pub(in crate::runs) fn count_contended_usage(state: &mut State, attempt: &Attemp
 /// Charges for the capacity that large reservations have held idle, if another tenant is waiting that would fit into it.
 pub(super) fn count_idle_reservations(state: &mut State, duration: Millis) {
     for (party, idle) in idle_charges(state).into_values().flatten() {
-        cluster::add_recent_usage(state, party, &idle, duration);
+        cluster::add_recent_usage(state, party, &idle, duration.min(IDLE_CHARGE_MAX));
     }
 }
 
