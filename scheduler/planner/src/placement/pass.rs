@@ -165,7 +165,7 @@ impl<'a> Pass<'a> {
         }
 
         let closed = self.backfill.closed_to(model.state, pending);
-        let wanted = pending.assigned[before..].to_vec();
+        let mut wanted = pending.assigned[before..].to_vec();
         model.unassign(pending, before);
         self.backfill.withheld(&closed).for_each(|(node, amounts)| model.hosts.allocate(*node, amounts));
         let fits = assign(model, pending, &[]);
@@ -173,10 +173,19 @@ impl<'a> Pass<'a> {
 
         if fits {
             self.backfill.note_backfill(pending, before);
-        } else {
-            self.backfill.note_refusal(&closed, &wanted);
+            return true;
         }
-        fits
+
+        // A single task was also kept off every other reserved node on which it would have fit.
+        if pending.group.gang_size == 1 {
+            let eligible = model.eligible(pending);
+            let reserved = self.backfill.withheld(&closed).map(|(node, _)| *node);
+            wanted.extend(
+                reserved.filter(|node| eligible.contains(*node) && model.hosts.fits(*node, pending.request)),
+            );
+        }
+        self.backfill.note_refusal(&closed, &wanted);
+        false
     }
 }
 
