@@ -194,7 +194,7 @@ impl Agents for Api {
             return Err(Status::unavailable("the restored cluster has not recovered all its runs yet"));
         }
         let Subsystems { log, task_logs, .. } = admitted.server;
-        task_logs.intake.ingest(state, log_batch, log.time().time).await.map(Response::new)
+        Box::pin(task_logs.intake.ingest(state, log_batch, log.time().time)).await.map(Response::new)
     }
 
     async fn secrets(
