@@ -199,8 +199,12 @@ fn observe(state: &State, run: RunHandle) -> Instance {
         .filter(|attempt| state.attempt(*attempt).is_live())
         .map(|attempt| (attempt, state.attempt(attempt).node));
     let passing_for = live.and_then(|(attempt, node)| {
-        // Preemption and drain deadlines override the budget.
-        let is_evicted = state.attempt(attempt).state == AttemptState::Stopping(EndReason::Preempted);
+        // Preemption and drain deadlines override the budget. So does moving an instance that has crashed, although its
+        // node may restart it and report it as ready before the stop arrives.
+        let is_evicted = matches!(
+            state.attempt(attempt).state,
+            AttemptState::Stopping(EndReason::Preempted | EndReason::FailedExit(_))
+        );
         let health = state.tables().health().get(&attempt)?;
         (health.status.ready && !is_evicted && state.node(node).state == NodeState::Ready)
             .then(|| state.time().since(health.since))

@@ -61,7 +61,7 @@ fn unfenced_report_loses_a_result() {
     assert_detected(Case {
         bug: Some(Bug::UncheckedFence),
         scenario: Scenario::AgentChurn,
-        seed: 6,
+        seed: 5,
         symptom: "is still live in the state",
     });
 }
@@ -72,7 +72,7 @@ fn fire_without_compare_and_set_runs_a_wrong_time() {
     assert_detected(Case {
         bug: Some(Bug::FireWithoutCompare),
         scenario: Scenario::ScheduleChurn,
-        seed: 3,
+        seed: 1,
         symptom: "was due",
     });
 }
@@ -82,8 +82,8 @@ fn fire_without_compare_and_set_runs_a_wrong_time() {
 fn premature_rescheduling_runs_a_task_twice_at_once() {
     assert_detected(Case {
         bug: Some(Bug::PrematureAbandon),
-        scenario: Scenario::Transient,
-        seed: 92,
+        scenario: Scenario::Outages,
+        seed: 1,
         symptom: "ran concurrently",
     });
 }
@@ -122,7 +122,7 @@ fn unlocking_an_abandoned_attempt_leaves_two_holders() {
     assert_detected(Case {
         bug: Some(Bug::UnlockOnAbandon),
         scenario: Scenario::Services,
-        seed: 1,
+        seed: 4,
         symptom: "not linearizable",
     });
 }
