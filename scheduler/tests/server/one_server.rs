@@ -186,7 +186,14 @@ impl FakeAgent {
 
 async fn submit(cluster: &Cluster, spec: &JobSpec, key: u8) -> v1::SubmitReply {
     let mut jobs = JobsClient::new(cluster.channel.clone());
-    jobs.submit(submission(spec, true, key)).await.unwrap().into_inner()
+    let started = std::time::Instant::now();
+    loop {
+        match jobs.submit(submission(spec, true, key)).await {
+            // The leader has timed out. Like any client, try again with the same idempotency key.
+            Err(status) if status.code() == tonic::Code::Unknown && started.elapsed() < 3 * DEADLINE => {}
+            result => return result.unwrap().into_inner(),
+        }
+    }
 }
 
 /// Checks that every metric has a component prefix and help text, and that the Raft and scheduler metrics

@@ -15,6 +15,12 @@ fn expanding_job(variables: usize, uses: usize) -> JobSpec {
     spec
 }
 
+/// A fake agent sends no heartbeats, and on a slow host a large spec takes longer than the default lease.
+async fn cluster_with_long_lease() -> Cluster {
+    let leader = leader::Config { lease: Millis::from_secs(600), ..leader::Config::default() };
+    cluster_with(|config| Config { leader, ..config }).await
+}
+
 async fn result_of(cluster: &Cluster, run: String) -> v1::EndReason {
     let mut runs = RunsClient::new(cluster.channel.clone());
     let ended = async {
@@ -57,7 +63,7 @@ async fn spec_that_expands_fails_only_its_own_attempt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn array_of_large_launch_specs_is_placed_over_several_entries() {
-    let cluster = cluster().await;
+    let cluster = cluster_with_long_lease().await;
     wait_for_leader(&cluster).await;
     let mut agent = FakeAgent::connect(&cluster.channel, "n1").await;
     // The variables cost enough work for one entry to place only some of the tasks.
