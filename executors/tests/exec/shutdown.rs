@@ -76,6 +76,7 @@ fn task_is_lost_if_its_init_and_then_its_shim_are_signaled_before_the_agent() {
     let mut agent = fixture.start();
     let launch = fixture.script(EXITS_CLEANLY);
     agent.executor.start(launch.clone());
+    agent.wait_started(&launch);
     let run = run_record(&launch.dir);
     wait_for("the task", || !fixture.read_log(&launch, Stream::Stdout).is_empty());
 
