@@ -16,7 +16,8 @@ use crate::exits::{run_record, signal};
 use crate::fixture::{ExecFixture, wait_for};
 
 const DIES: &str = "echo up; exec sleep 600";
-const EXITS_CLEANLY: &str = "trap 'exit 0' TERM; sleep 600 & echo up; wait";
+/// The child prints the line, because until it has dropped the inherited trap, it would swallow the signal.
+const EXITS_CLEANLY: &str = "trap 'exit 0' TERM; sh -c 'echo up; exec sleep 600' & wait";
 const IGNORES: &str = "trap '' TERM; echo up; exec sleep 600";
 
 fn parent_of(pid: i32) -> Option<String> {
