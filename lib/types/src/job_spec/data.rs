@@ -6,7 +6,7 @@ use std::fmt;
 use super::builtin::connection_of;
 use super::{
     Condition, ConditionKind, JobSpec, Metadata, Overlap, Param, ParamKind, Pattern, ProgramSpec, Recurrence,
-    Schedule, TaskSpec, Transfer, Wait,
+    Schedule, TaskRole, TaskSpec, Transfer, Wait,
 };
 use crate::encoding::canonical::canonical;
 use crate::job_spec::Tenancy;
@@ -206,6 +206,9 @@ impl JobSpec {
             upstream job with smaller time windows"
             ));
         }
+        if let Some(error) = self.unknown_writer_error(data) {
+            return Some(error);
+        }
         self.tasks.iter().find_map(|task| {
             let ProgramSpec::Transfer(Transfer { from, to, .. }) = &task.program else { return None };
             let part = [from, to].into_iter().filter_map(|location| Uri(location.clone()).size()).min()?;
@@ -219,6 +222,23 @@ impl JobSpec {
                 )
             })
         })
+    }
+
+    /// Returns an error message if a run could succeed without writing an output, and nothing would show that.
+    fn unknown_writer_error(&self, data: &Data) -> Option<String> {
+        // A single task is known to be the writer.
+        if self.tasks.iter().filter(|task| task.can_write_data()).count() < 2 {
+            return None;
+        }
+
+        let task = self.tasks.iter().find(|task| task.role == TaskRole::Main && task.is_dispensable())?;
+        let has_writer = |position: &u16| self.tasks.iter().any(|task| task.flow.outputs.contains(position));
+        let (_, output) = (0u16..).zip(&data.outputs).find(|(position, _)| !has_writer(position))?;
+        Some(format!(
+            "cannot tell whether a run has written `{}`, because task `{}` can be skipped or tolerated; move it to \
+             the `outputs` of the task that writes it",
+            output.uri, task.name
+        ))
     }
 }
 

@@ -5,7 +5,9 @@ use std::fmt;
 
 use berth_expression::{Expression, Path};
 
-use super::{Group, ProgramSpec, ResultCounts, StepResult, TaskSpec};
+use super::{
+    ApprovalTimeout, Count, Group, ProgramSpec, ResultCounts, StepResult, TaskRole, TaskSpec, Trigger,
+};
 use crate::encoding::canonical::canonical;
 use crate::reason::{EndReason, SkipReason};
 
@@ -58,6 +60,29 @@ impl ControlFlow {
 }
 
 impl TaskSpec {
+    /// Returns true if the task's own settings let its run succeed without it: it can be skipped, or its failure tolerated.
+    pub(super) fn is_dispensable(&self) -> bool {
+        let skips_on_timeout = matches!(&self.program, ProgramSpec::Wait(wait) if wait.skips)
+            || self.approval().is_some_and(|approval| approval.on_timeout == ApprovalTimeout::Skip);
+        let may_be_empty = matches!(self.count, Count::LengthOf { .. } | Count::Param(_));
+        let is_fallback =
+            matches!(self.trigger, Trigger::AllFailed | Trigger::OneFailed | Trigger::AllSkipped);
+
+        self.flow.condition.is_some()
+            || self.flow.allow_failure.is_some()
+            || !self.flow.skip_exit_codes.is_empty()
+            || skips_on_timeout
+            || may_be_empty
+            || is_fallback
+    }
+
+    /// Returns true if the task does work that can produce the job's data.
+    pub fn can_write_data(&self) -> bool {
+        self.role == TaskRole::Main
+            && !matches!(self.program, ProgramSpec::Wait(_))
+            && (self.control().is_none() || self.child_job().is_some())
+    }
+
     /// Corrects the results of this task. However an approval fails, it was not granted.
     pub fn classify(&self, counts: ResultCounts) -> ResultCounts {
         if self.approval().is_some() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use berth_types::id::{JobHandle, RunHandle};
-use berth_types::job_spec::{JobSpec, ProgramSpec, TaskRole};
+use berth_types::job_spec::{JobSpec, ProgramSpec};
 use berth_types::model::{
     AttemptState, Cost, DataVersion, Materialization, Run, RunCause, Stale, StaleCause, Step, StepState,
     TargetWindow, Window, WorkItem,
@@ -142,11 +142,7 @@ fn has_written_outputs(state: &State, run: &Run) -> bool {
             *is_written.entry(*output).or_default() |= has_worked(step);
         }
     }
-    let can_write = |step: &&Step| {
-        let task = state.task_spec(step);
-        task.role == TaskRole::Main && (task.control().is_none() || task.child_job().is_some())
-    };
-    let mut work = working_steps(state, run).filter(can_write).peekable();
+    let mut work = state.task_steps(run).filter(|step| state.task_spec(step).can_write_data()).peekable();
     // A job that only waits stands for data that something else writes.
     let only_waits = work.peek().is_none();
     is_written.into_values().all(|is_written| is_written)
