@@ -3,6 +3,7 @@
 
 use std::str::FromStr;
 
+use berth_types::time::{RequestedDate, Timestamp};
 use jiff::tz::TimeZone;
 
 use crate::args::duration::DurationArg;
@@ -45,9 +46,37 @@ impl FromStr for PastTimestampArg {
     }
 }
 
+/// A logical date of a job. Days and wall-clock times stay as they are written, because only the servers know the job's
+/// time zone and schedules. Any other duration is counted back from now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LogicalDateArg(pub(crate) String);
+
+impl FromStr for LogicalDateArg {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<LogicalDateArg, &'static str> {
+        let text = text.trim();
+        if RequestedDate::parse(text).is_some() {
+            return Ok(LogicalDateArg(text.to_owned()));
+        }
+
+        let duration = text.parse::<DurationArg>().map_err(|_| RequestedDate::EXPECTED)?;
+        Ok(LogicalDateArg((Timestamp(units::now_ms()) - duration.millis()).rfc3339()))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn logical_dates_do_not_depend_on_the_local_time_zone() {
+        for text in ["2026-12-20", "3d", "2026-12-20T02:00", "2026-12-20T02:00:00+01:00"] {
+            assert_eq!(text.parse::<LogicalDateArg>().unwrap().0, text);
+        }
+        assert!("36h".parse::<LogicalDateArg>().unwrap().0.ends_with('Z'));
+        assert!("2026-02-30".parse::<LogicalDateArg>().is_err());
+    }
 
     #[test]
     fn parses_timestamps_and_relative_durations() {

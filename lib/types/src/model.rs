@@ -39,8 +39,9 @@ pub use identity::{
 };
 pub use image::{AttemptImage, ContainerRuntime, ImageDigest, ImagePin, ImagePins};
 pub use job::{
-    Cursor, EventQueue, Job, LatestJoin, Outcome, OutcomeKind, PastSchedule, Pause, SpecRecord, Stopping,
-    Superseded, TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX, TemplateLink, TriggerEvent,
+    Cursor, EventQueue, Job, LatestJoin, Outcome, OutcomeKind, ParamsKey, PastSchedule, Pause, SpecRecord,
+    Stopping, Superseded, TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX, TemplateLink,
+    TriggerEvent,
 };
 pub use lineage::{
     Cost, DataVersion, Dataset, DatasetInput, DatasetOutput, DatasetRevision, Materialization,

@@ -85,6 +85,34 @@ impl DayOrTime {
     }
 }
 
+/// A logical date in a request for a run or a backfill. Only the job's time zone and schedules make it an instant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RequestedDate {
+    Absolute(DayOrTime),
+    /// The day that is this many days before today.
+    DaysAgo(u32),
+    /// A wall-clock time, given as if it were in UTC.
+    LocalTime(Timestamp),
+}
+
+impl RequestedDate {
+    pub const EXPECTED: &str = "expected a day such as `2026-12-01`, a number of days ago such as `1d`, or a \
+        time such as `2026-12-01T02:00` or `2026-12-01T02:00:00Z`";
+
+    /// Returns `None` if the text has another form, or is before the Unix epoch.
+    pub fn parse(text: &str) -> Option<RequestedDate> {
+        if let Some(days) = text.strip_suffix('d') {
+            return days.parse().ok().map(RequestedDate::DaysAgo);
+        }
+        if let Some(date) = DayOrTime::parse(text) {
+            return Some(RequestedDate::Absolute(date));
+        }
+
+        let local: jiff::Timestamp = format!("{text}Z").parse().ok()?;
+        Some(RequestedDate::LocalTime(Timestamp(local.as_millisecond().try_into().ok()?)))
+    }
+}
+
 /// Parses a date that is written exactly as `YYYY-MM-DD`.
 pub(crate) fn parse_date(text: &str) -> Option<jiff::civil::Date> {
     text.parse().ok().filter(|date: &jiff::civil::Date| date.year() >= 0 && date.to_string() == text)

@@ -34,7 +34,7 @@ impl Batches for Api {
         {
             return batch_reply(&admitted, &view, id);
         }
-        let selection = backfill::select(&view.state, job, &request)?;
+        let selection = backfill::select(&view.state, job, &request, admitted.server.log.time().time)?;
         let note = selection.note();
         let command = BackfillRequest {
             rerun: request.mode() == BackfillMode::All,

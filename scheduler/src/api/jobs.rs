@@ -1,5 +1,6 @@
 //! The `Jobs` service: submits, lists, pauses and deletes jobs.
 
+mod dates;
 mod instances;
 pub(super) mod list;
 mod spec_text;
@@ -170,6 +171,7 @@ impl Jobs for Api {
         job.outcomes = render::outcomes(&view.state, handle, clamp(request.outcomes, OUTCOMES_MAX));
         job.batches = render::latest_batches(&view.state, handle);
         job.next_ms = render::next_scheduled_times(&view.state, handle);
+        job.upstream_failures = dates::upstream_failures(&view.state, handle);
         if job.is_template {
             job.active_runs = instances::active_runs(&view.state, handle);
         }
@@ -229,8 +231,8 @@ async fn submit(
     if request.force && !request.start {
         return Err(invalid("force", "requires `start`"));
     }
-    if request.as_of_ms.is_some_and(|time| Timestamp(time) > Timestamp::LATEST) {
-        return Err(invalid("as_of_ms", "must not be later than the year 9999"));
+    if !request.as_of.is_empty() && !request.start {
+        return Err(invalid("as_of", "requires `start`"));
     }
     if let Some(error) = spec.as_ref().and_then(admission::check_schedule) {
         return Err(failed(&error));
@@ -241,7 +243,7 @@ async fn submit(
         }
         None => None,
     };
-    let submit = Submit {
+    let mut submit = Submit {
         facts: resolved_data,
         tenant: request.tenant,
         job: request.job,
@@ -250,17 +252,28 @@ async fn submit(
         note: request.note,
         start: request.start.then_some(key),
         params: request.params.into_iter().collect(),
-        as_of: request.as_of_ms.map(Timestamp),
+        as_of: None,
         force: request.force,
         no_downstream: request.no_downstream,
     };
+
+    let mut date_notes = Vec::new();
+    if !request.as_of.is_empty() {
+        let view = admitted.read(false).await?;
+        let (date, notes) =
+            dates::resolve(&view.state, &submit, &request.as_of, admitted.server.log.time().time)?;
+        submit.as_of = Some(date);
+        date_notes = notes;
+    }
+
     match admitted.write(Some(key), Command::Submit(submit)).await? {
-        (index, Reply::Submitted { version, changed, run, .. }) => Ok(Response::new(v1::SubmitReply {
-            version,
-            changed,
-            run: run.map(|run| run.to_string()).unwrap_or_default(),
-            index,
-        })),
+        (index, Reply::Submitted { job, version, changed, run }) => {
+            if request.start && request.as_of.is_empty() {
+                date_notes = dates::notes_for_ad_hoc_run(&admitted.server.log.latest().state, job);
+            }
+            let run = run.map(|run| run.to_string()).unwrap_or_default();
+            Ok(Response::new(v1::SubmitReply { version, changed, run, index, date_notes }))
+        }
         (_, other) => Err(unexpected(&other)),
     }
 }

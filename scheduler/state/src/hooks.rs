@@ -42,8 +42,8 @@ pub(crate) use crate::services::{
     service_pin, service_rival, sync_services_later, update_leader, use_kept_capacity, watch_service,
 };
 pub(crate) use crate::triggers::{
-    ScheduledDates, begin_schedule, check_not_poller, end_schedule, forget_join, has_fired, joined_run_id,
-    known_files, owner_of_poller, poller_checkpoint, poller_of, revoke_unused_successes,
+    LimitedCalendar, Timetable, begin_schedule, check_not_poller, end_schedule, forget_join, has_fired,
+    known_files, owner_of_poller, poller_checkpoint, poller_of, remap_join, revoke_unused_successes,
     skip_downstream_jobs_later, stop_backfills, sync_event_queue, track_backfill_run,
     trigger_task_dependents, wake_downstream,
 };

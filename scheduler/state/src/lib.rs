@@ -40,4 +40,5 @@ pub use runs::{
 pub use services::{discovery, kv, run_scoped};
 pub use state::{Index, State, Tables};
 pub use store::{Account, Balance, Party, QuotaTree, shares, snapshot, table};
+pub use triggers::due::timetable;
 pub use triggers::{due, event_queue};

@@ -41,7 +41,7 @@ pub(crate) use self::admission::admit::{
     ALL_DATES, admit, apply_overlap_policy, dispatch_queue, end_jitter, fill_free_slots, readmit,
     set_intervals, start_run, wake_runs, wake_runs_from,
 };
-pub(crate) use self::admission::past::{depends_on_past, is_regular};
+pub(crate) use self::admission::past::depends_on_past;
 pub(crate) use self::admission::{WAITING_MAX, busy_cost, has_too_many_waiting, is_busy};
 pub(crate) use self::affinity::volume_owners;
 pub(crate) use self::assignment::DateFormatter;
@@ -60,10 +60,11 @@ pub(crate) use self::job::control::{
     delete_job, end_pause, pause_job, purge_deleted_job, remove_job, resolve_job,
 };
 pub(crate) use self::job::{continue_stopping, disable_job, register_and_start, stop_job, submit};
-pub(crate) use self::outcomes::record::record_skip;
+pub(crate) use self::outcomes::join::{Joined, join_by_date};
+pub(crate) use self::outcomes::record::{record_skip, record_skipped_outcome};
 pub(crate) use self::outcomes::{
-    DateStatus, Timezone, are_tasks_done, date_sources, deciding_step, descendants, has_params,
-    has_task_succeeded, is_done, is_variant, required_tasks,
+    DateStatus, Timezone, are_tasks_done, deciding_step, descendants, has_task_succeeded, is_ad_hoc,
+    is_variant, outcome_for, required_tasks, status_of, timezone_of,
 };
 pub(crate) use self::records::{
     assume_succeeded, clear_alerts, discard_attempt, forget_crashes, mark_outdated, mark_released,
@@ -80,7 +81,7 @@ pub(crate) use self::retry::{continue_retry, retry_downstream, retry_run};
 pub(crate) use self::rewind::{rearm_run_timeouts, rewind_job, rewind_runs};
 pub(crate) use self::run::flow::{release_items, resolve_conditions};
 pub(crate) use self::run::kill::{kill_attempts_of, kill_run};
-pub(crate) use self::run::params::{inheritable, inherited_params, joined_params};
+pub(crate) use self::run::params::{inheritable, inherited_params};
 pub(crate) use self::run::step::{open_queued_step, open_step, open_steps, open_with_size};
 pub(crate) use self::run::stop::{cancel_runs, existing_runs, is_caused_by_backfill, stop_reason, sweep_run};
 pub(crate) use self::run::timeout::{check_queue_timeout, times_out_at};

@@ -36,7 +36,11 @@ describe("history", () => {
     });
     const run = async (spec, daysAgo, params) =>
       cluster.waitForRun(
-        await cluster.submit("acme/sales", spec, { start: true, params, as_of_ms: Date.now() - daysAgo * DAY_MS }),
+        await cluster.submit("acme/sales", spec, {
+          start: true,
+          params,
+          as_of: new Date(Date.now() - daysAgo * DAY_MS).toISOString(),
+        }),
       );
     await run(sales(fake("legacy")), 3);
     failed = await run(sales(), 2, { broken: "de us/east" });

@@ -66,7 +66,7 @@ describe("lineage", () => {
     await waitForTrace(page, "analytics/ingest 2026-03-07T23");
     await trace(page, "daily 2026-03-02");
     await waitForTrace(page, "analytics/daily 2026-03-02");
-    const again = { start: true, as_of_ms: Date.parse("2026-03-02T06:00Z") };
+    const again = { start: true, as_of: "2026-03-02T06:00:00Z" };
     const run = await cluster.waitForRun(await cluster.submit("analytics/ingest", undefined, again));
     await page.getByRole("button", { name: "Trace billing/invoices: 7 windows materialized, 1 stale" }).waitFor();
     await checkPage(page, "lineage", COLOR_SCHEMES);

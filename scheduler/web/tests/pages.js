@@ -158,8 +158,8 @@ describe("a cluster with three nodes", () => {
     const page = await suite.visit("jobs/billing/invoices?tab=spec&against=2", { timezoneId: "UTC" });
     await waitForText(page.locator("del"), "exit_code: 1");
     await clickButton(page, "Backfill…");
-    await page.locator("[name=from]").fill("2024-03-01T00:00");
-    await page.locator("[name=until]").fill("2024-03-04T00:00");
+    await page.locator("[name=from]").fill("2024-03-01");
+    await page.locator("[name=until]").fill("2024-03-03");
     await waitForText(page, "This starts 3 runs, from 2024-03-01 05:30:00");
     await checkPage(page, "backfill");
     await clickButton(page, "Backfill");

@@ -50,7 +50,7 @@ pub struct Submit {
     start: bool,
     key: Option<IdempotencyKey>,
     params: Vec<(String, String)>,
-    as_of_ms: Option<u64>,
+    as_of: String,
     no_downstream: bool,
     force: bool,
 }
@@ -66,6 +66,8 @@ pub struct Submitted {
     pub run: Option<String>,
     /// The Raft log index at which the submission was applied.
     pub index: u64,
+    /// Explains why the run may not count for the date that the caller meant.
+    pub date_notes: Vec<String>,
 }
 
 impl Submit {
@@ -114,10 +116,11 @@ impl Submit {
         self
     }
 
-    /// Sets the run's logical date (Unix time in milliseconds). Defaults to now.
+    /// Sets the run's logical date: a day (`2026-12-20`), a number of days ago (`1d`) or a time (`2026-12-20T02:00`) in
+    /// the job's time zone, or an RFC 3339 timestamp. A day stands for its scheduled time. Defaults to now.
     #[must_use]
-    pub fn as_of(mut self, logical_date_ms: u64) -> Submit {
-        self.as_of_ms = Some(logical_date_ms);
+    pub fn as_of(mut self, date: impl Into<String>) -> Submit {
+        self.as_of = date.into();
         self
     }
 
@@ -164,13 +167,19 @@ impl Client {
             start: submit.start,
             idempotency_key: key.wire(),
             params: submit.params.into_iter().collect(),
-            as_of_ms: submit.as_of_ms,
+            as_of: submit.as_of,
             no_downstream: submit.no_downstream,
             force: submit.force,
         };
         let reply = self.write(key, call!(JobsClient::submit, request)).await?;
         let run = (!reply.run.is_empty()).then_some(reply.run);
-        Ok(Submitted { version: reply.version, changed: reply.changed, run, index: reply.index })
+        Ok(Submitted {
+            version: reply.version,
+            changed: reply.changed,
+            run,
+            index: reply.index,
+            date_notes: reply.date_notes,
+        })
     }
 
     /// Disables a job's schedule and cancels its active runs. The job can be resumed.

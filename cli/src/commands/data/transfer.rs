@@ -5,6 +5,7 @@ use berth_client::{Client, JobSpec, TaskFilter};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{Count, ProgramSpec, TaskSpec, Trigger};
 use berth_types::name::{NAME_MAX, pluralize};
+use berth_types::time::Timestamp;
 use clap::Subcommand;
 use futures_util::TryStreamExt;
 use serde_json::{Value, json};
@@ -86,7 +87,7 @@ impl Transfer {
                     for (name, value) in &run.params {
                         submit = submit.param(name, value);
                     }
-                    submit.as_of(run.logical_date_ms)
+                    submit.as_of(Timestamp(run.logical_date_ms).rfc3339())
                 };
                 Box::pin(one_off_job::run_once(session, &client, spec, configure, None)).await
             }

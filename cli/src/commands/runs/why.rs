@@ -192,6 +192,9 @@ async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
             };
         }
     }
+    for failure in &job_view.upstream_failures {
+        text += &format!("{}\n", escape(failure));
+    }
     let datasets = client.datasets(tenant).await.unwrap_or_default();
     if let Some(dataset) =
         datasets.iter().find(|dataset| (&dataset.tenant, &dataset.job) == (tenant, job) && dataset.stale > 0)

@@ -73,6 +73,13 @@ impl Param {
             .or_else(|| self.default.as_ref()?.to_literal())
     }
 
+    /// Returns the value in `values`, unless it only spells out the default.
+    pub fn override_in<'a>(&self, values: &'a Values) -> Option<&'a String> {
+        let value = values.get(&self.name)?;
+        let default = self.default.as_ref().and_then(Template::to_literal);
+        (default.as_ref() != Some(value)).then_some(value)
+    }
+
     /// Returns the number of tasks of an array whose `count` is this parameter, or an error message.
     pub fn array_size(&self, values: Option<&Values>) -> Result<u32, String> {
         let size = self.constant_value(values).and_then(|value| match self.kind {

@@ -52,7 +52,7 @@ pub struct Job {
     /// Set if the job is an instance of a template.
     pub template: Option<Arc<TemplateLink>>,
     pub created: Timestamp,
-    /// The schedules that the job had before its current one, oldest first. Only the last few are retained.
+    /// The schedules that the job had before its current one, oldest first. The first and the last few are retained.
     pub past_schedules: Vec<PastSchedule>,
     /// The number of scheduled times that remained when the job was paused or stopped. `None` if there is no
     /// limit, or if the count starts over.
@@ -126,10 +126,10 @@ pub struct Pause {
 
 canonical!(Pause { 1: by, 2: note, 3: since, 4: until });
 
-/// A schedule that was in effect from the end of the previous one, or from the job's creation, until `until`.
+/// A schedule that was in effect from the end of the previous one until `until`. A job's first schedule has no start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PastSchedule {
-    /// `None` if the job had no schedule.
+    /// `None` stands for several schedules that are no longer retained.
     pub when: Option<Recurrence>,
     pub until: Timestamp,
 }
@@ -199,6 +199,9 @@ pub struct Outcome {
     pub stale: bool,
     /// Whether the run triggers no downstream jobs, for example because it is a child run.
     pub no_downstream: bool,
+    pub params_key: ParamsKey,
+    /// Whether the date is only the time at which a run was requested. See [`crate::model::Run::ad_hoc`].
+    pub ad_hoc: bool,
 }
 
 canonical!(Outcome {
@@ -208,8 +211,34 @@ canonical!(Outcome {
     4: succeeded_tasks,
     5: params,
     6: stale,
-    7: no_downstream
+    7: no_downstream,
+    20: params_key,
+    21: ad_hoc
 });
+
+/// The fingerprint of those parameter values of a run that differ from the defaults of its job version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ParamsKey(pub u128);
+
+canonical!(ParamsKey(_));
+
+impl ParamsKey {
+    /// The key of a run that has only default values, whatever those are.
+    pub const DEFAULTS: ParamsKey = ParamsKey(0);
+    pub const MAX: ParamsKey = ParamsKey(u128::MAX);
+
+    /// Returns the key of a run of `spec` that was given these values.
+    pub fn of(spec: &JobSpec, given: Option<&Values>) -> ParamsKey {
+        let Some(given) = given else { return ParamsKey::DEFAULTS };
+
+        let overrides: Values = spec
+            .params
+            .iter()
+            .filter_map(|param| Some((param.name.clone(), param.override_in(given)?.clone())))
+            .collect();
+        if overrides.is_empty() { ParamsKey::DEFAULTS } else { ParamsKey(hash::fingerprint(&overrides)) }
+    }
+}
 
 impl Outcome {
     /// Creates the outcome of a single scheduled time that was just fired or skipped.
@@ -222,6 +251,8 @@ impl Outcome {
             params: None,
             stale: false,
             no_downstream: false,
+            params_key: ParamsKey::DEFAULTS,
+            ad_hoc: false,
         }
     }
 }
@@ -455,9 +486,11 @@ pub struct LatestJoin {
     pub logical_date: Timestamp,
     /// The time zone of the run for `logical_date`.
     pub timezone: Option<Arc<String>>,
+    /// Whether `logical_date` is ad hoc.
+    pub ad_hoc: bool,
 }
 
-canonical!(LatestJoin { 1: succeeded, 2: logical_date, 3: timezone });
+canonical!(LatestJoin { 1: succeeded, 2: logical_date, 3: timezone, 4: ad_hoc });
 
 pub const TRIGGER_EVENT_ID_BYTES_MAX: usize = 200;
 pub const TRIGGER_EVENT_DATA_BYTES_MAX: usize = 4096;

@@ -71,7 +71,7 @@ pub struct Run {
     /// The run was submitted together with its spec. Other runs switch to the job's latest version while they
     /// wait to start.
     pub pinned: bool,
-    /// The logical date is only the time at which a user or an event requested the run.
+    /// The logical date is only the time at which a user or an event requested the run, or the one that caused it.
     pub ad_hoc: bool,
     /// What a run with `join: window` or `depends_on_past` depends on. `None` until the leader has computed it.
     pub interval: Option<Arc<Interval>>,

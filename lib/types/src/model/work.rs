@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
 use crate::id::{DatasetHandle, JobHandle, RunHandle, RunId, StepHandle, TaskHandle, TenantHandle};
-use crate::model::{RevisionId, RootCause, Window};
+use crate::model::{ParamsKey, RevisionId, RootCause, Window};
 use crate::time::Timestamp;
 
 /// Follow-up work after a run, a job or a dataset window changes. A tenant's items are processed in variant order,
@@ -163,6 +163,10 @@ pub struct DownstreamRequest {
     pub inherits_timezone: bool,
     /// True if the upstream run has values for the job's parameters. They are too large to copy into each request.
     pub inherits_params: bool,
+    /// The outcomes of the job's other upstream jobs that supply further values.
+    pub partners: Vec<(JobHandle, ParamsKey)>,
+    /// Whether `logical_date` is ad hoc.
+    pub ad_hoc: bool,
 }
 
 canonical!(DownstreamRequest {
@@ -173,5 +177,7 @@ canonical!(DownstreamRequest {
     5: logical_date,
     6: timezone,
     7: inherits_timezone,
-    8: inherits_params
+    8: inherits_params,
+    9: partners,
+    10: ad_hoc
 });

@@ -89,6 +89,12 @@ impl DateExpression {
         Ok(DateExpression { has_time, operations, format: format.map(str::to_owned) })
     }
 
+    /// Returns true if the result is the logical date moved by some amount, without truncation or a format.
+    pub fn is_offset(&self) -> bool {
+        let only_adds = self.operations.iter().all(|operation| matches!(operation, Operation::Add { .. }));
+        self.has_time && only_adds && self.format.is_none()
+    }
+
     /// Evaluates the expression. Returns `None` if the result is outside the years 0 to 9999.
     pub fn render(&self, logical_date: Timestamp, zone: &TimeZone) -> Option<String> {
         let start = logical_date.in_zone(zone)?;

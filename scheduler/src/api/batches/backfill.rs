@@ -3,19 +3,20 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use berth_calendar::{CompiledSchedule, SearchBudget};
-use berth_proto::v1::{BackfillMode, BackfillRequest};
+use berth_calendar::{ScheduleCache, format_date};
+use berth_proto::v1::{BackfillMode, BackfillRequest, ErrorCode};
 use berth_state::State;
 use berth_state::apply::backfill::LOGICAL_DATES_MAX;
 use berth_state::outcomes::DateStatus;
+use berth_state::timetable::Timetable;
 use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, RequestId};
 use berth_types::job_spec::UpstreamResult;
 use berth_types::name::pluralize;
-use berth_types::time::{Millis, Timestamp};
+use berth_types::time::{RequestedDate, Timestamp};
 use tonic::Status;
 
-use crate::api::invalid;
+use crate::api::{error_status, invalid};
 
 /// Maximum number of scheduled times to scan.
 const SCANNED_MAX: usize = 100_000;
@@ -45,18 +46,33 @@ impl Selection {
     }
 }
 
-pub(super) fn select(state: &State, job: JobHandle, request: &BackfillRequest) -> Result<Selection, Status> {
-    if request.from_ms > request.until_ms {
-        return Err(invalid("until_ms", "the end of the range is earlier than its start"));
+pub(super) fn select(
+    state: &State,
+    job: JobHandle,
+    request: &BackfillRequest,
+    now: Timestamp,
+) -> Result<Selection, Status> {
+    let timetable = Timetable::of(state, job);
+    let span = |field: &str, text: &str| match RequestedDate::parse(text) {
+        Some(date) => Ok(timetable.requested_span(date, now, format_date)),
+        None => Err(invalid(field, RequestedDate::EXPECTED)),
+    };
+    let from = *span("from", &request.from)?.start();
+    let until = if request.until.is_empty() { now } else { *span("until", &request.until)?.end() };
+    if from > until {
+        return Err(invalid(
+            "until",
+            "the end of the range, which defaults to now, is earlier than its start",
+        ));
     }
-    let until = Timestamp(request.until_ms).min(state.time());
-    let candidates = dates_in_range(state, job, Timestamp(request.from_ms), until)?;
+
+    let candidates = dates_in_range(state, job, &timetable, from..=until.min(state.time()))?;
     let mode = request.mode();
     let evicted_until = state.job(job).evicted_until;
     if mode != BackfillMode::All && candidates.first().is_some_and(|first| Some(*first) <= evicted_until) {
         let message = "the start time is earlier than the job's retained history (see `berth job history`); \
             choose a later start time, or use mode `all`";
-        return Err(invalid("from_ms", message));
+        return Err(invalid("from", message));
     }
     let mut selection = Selection::default();
     for date in candidates {
@@ -87,8 +103,8 @@ pub(super) fn select(state: &State, job: JobHandle, request: &BackfillRequest) -
 fn dates_in_range(
     state: &State,
     job: JobHandle,
-    from: Timestamp,
-    until: Timestamp,
+    timetable: &Timetable<'_>,
+    range: RangeInclusive<Timestamp>,
 ) -> Result<BTreeSet<Timestamp>, Status> {
     let spec = state.spec(state.job(job).spec);
     if spec.after.as_ref().is_some_and(|after| after.on != UpstreamResult::Succeeded) {
@@ -96,55 +112,27 @@ fn dates_in_range(
             run can trigger it; use `berth job run JOB --as-of TIME`";
         return Err(invalid("job", message));
     }
-    let mut schedules = Vec::new();
-    let mut budget = SearchBudget::default();
-    for source in state.scheduled_sources(job) {
-        let source = state.job(source);
-        if let Some(schedule) = &state.spec(source.spec).schedule {
-            let owner = state.schedule_owner(source.tenant, &source.name, &schedule.when);
-            let compiled = budget.compile(&schedule.when, owner);
-            schedules.push(
-                compiled.ok_or_else(|| invalid("job", "a schedule is invalid or has too many exceptions"))?,
-            );
-        }
-    }
+
     let history = state.tables().outcomes().range((job, Timestamp(0))..=(job, Timestamp::MAX));
     let mut history = history.map(|((_, date), _)| *date).peekable();
-    if schedules.is_empty() && history.peek().is_none() {
+    if !timetable.has_schedule() && history.peek().is_none() {
         let message = "cannot backfill a job that has no schedule, no scheduled upstream job and no \
             history; use `berth job run JOB --as-of TIME`";
         return Err(invalid("job", message));
     }
-    let mut dates = common_times(&schedules, from..=until, &mut budget).ok_or_else(too_many_dates)?;
+
+    let times = timetable
+        .requested_times(&mut ScheduleCache::default(), range.clone(), SCANNED_MAX + 1)
+        .map_err(|error| error_status(ErrorCode::Invalid, format!("cannot backfill the job: {error}")))?;
+    if times.len() > SCANNED_MAX {
+        return Err(too_many_dates());
+    }
+
+    let mut dates = BTreeSet::from_iter(times);
     if spec.schedule.is_none() {
-        dates.extend(history.filter(|date| (from..=until).contains(date)));
+        dates.extend(history.filter(|date| range.contains(date)));
     }
     Ok(dates)
-}
-
-/// Returns the times in an inclusive range that are in every schedule, or `None` if the range is too long to
-/// scan.
-fn common_times(
-    schedules: &[CompiledSchedule],
-    range: RangeInclusive<Timestamp>,
-    budget: &mut SearchBudget,
-) -> Option<BTreeSet<Timestamp>> {
-    let (mut from, until) = range.into_inner();
-    let mut times = BTreeSet::new();
-    for _ in 0..=SCANNED_MAX {
-        let next = schedules.iter().map(|schedule| budget.next_after(schedule, from - Millis(1)));
-        let next = next.collect::<Option<BTreeSet<Timestamp>>>().unwrap_or_default();
-        if budget.is_exhausted() {
-            break;
-        }
-        let Some(&latest) = next.last().filter(|latest| **latest <= until) else { return Some(times) };
-        from = latest;
-        if next.len() == 1 {
-            times.insert(latest);
-            from = latest + Millis(1);
-        }
-    }
-    None
 }
 
 /// The error for a range that exceeds either `LOGICAL_DATES_MAX` or `SCANNED_MAX`.
@@ -156,28 +144,11 @@ fn too_many_dates() -> Status {
 
 #[cfg(test)]
 mod tests {
-    use berth_types::job_spec::{Pattern, Recurrence, ScheduleOwner};
+    use berth_state::testing::{Cluster, submit};
+    use berth_types::fixtures::{test_job, test_task, timestamp};
+    use berth_types::job_spec::{JobSpec, Overlap, Pattern, Recurrence, Schedule};
 
     use super::*;
-
-    const HOUR_MS: u64 = 3_600_000;
-
-    /// Returns the common hours on 1970-01-02 of schedules that fire at multiples of these hours.
-    fn common_hours(periods: &[u64]) -> Vec<u64> {
-        let compile = |period| {
-            let when = Recurrence::new(Pattern::Cron(format!("0 */{period} * * *")));
-            CompiledSchedule::new(&when, ScheduleOwner { tenant: "acme", job: "load", calendar: None })
-                .unwrap()
-        };
-        let schedules: Vec<_> = periods.iter().map(compile).collect();
-        let times = common_times(
-            &schedules,
-            Timestamp(24 * HOUR_MS)..=Timestamp(48 * HOUR_MS),
-            &mut SearchBudget::default(),
-        )
-        .unwrap();
-        times.iter().map(|time| time.0 / HOUR_MS - 24).collect()
-    }
 
     #[test]
     fn note_starts_with_the_words_that_the_cli_recognizes() {
@@ -191,14 +162,27 @@ mod tests {
         let status = too_many_dates();
         let text = status.message();
         assert!(text.contains("10,000 dates") && text.contains("100,000 scheduled times"), "{text}");
-        assert!(!text.contains("until_ms"), "{text}");
     }
 
     #[test]
-    fn common_times_are_in_every_schedule_and_include_both_ends() {
-        assert_eq!(common_hours(&[6]), [0, 6, 12, 18, 24]);
-        assert_eq!(common_hours(&[4, 6]), [0, 12, 24]);
-        assert_eq!(common_hours(&[5, 7]), [0, 24]);
-        assert!(common_hours(&[]).is_empty());
+    fn range_includes_its_last_day_in_the_time_zone_of_the_job() {
+        let pattern = Pattern::Cron("0 2,23 * * *".into());
+        let when = Recurrence { timezone: "America/New_York".into(), ..Recurrence::new(pattern) };
+        let schedule = Some(Schedule::new(when, Overlap::Skip));
+        let spec = JobSpec { schedule, ..test_job("load", vec![test_task("t", &[])]) };
+        let mut cluster = Cluster::new();
+        cluster.now = timestamp("2026-12-22T12");
+        let Reply::Submitted { job, .. } = cluster.execute(submit(spec, None)) else { panic!() };
+
+        let dates = |from: &str, until: &str| {
+            let request =
+                BackfillRequest { from: from.into(), until: until.into(), ..BackfillRequest::default() };
+            select(&cluster.state, job, &request, cluster.now).ok().map(|selection| selection.dates)
+        };
+        let expected = Some(vec![timestamp("2026-12-20T07"), timestamp("2026-12-21T04")]);
+        assert_eq!(dates("2026-12-20", "2026-12-20"), expected);
+        assert_eq!(dates("2d", "2d"), expected);
+        assert_eq!(dates("0d", ""), Some(vec![timestamp("2026-12-22T07")]));
+        assert_eq!(dates("2026-12-21", "2026-12-20"), None);
     }
 }

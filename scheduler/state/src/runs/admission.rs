@@ -10,12 +10,16 @@ pub(super) mod past;
 
 use berth_types::id::{JobHandle, RunHandle, RunId};
 use berth_types::job_spec::{JoinPolicy, RunLimit, UpstreamJobs, UpstreamResult};
-use berth_types::model::{BatchState, OutcomeKind, Run, RunCause, RunState, RunWait};
-use berth_types::reason::{EndReason, SkipReason};
+use berth_types::model::{BatchState, ParamsKey, Run, RunCause, RunState, RunWait};
+use berth_types::reason::SkipReason;
 use berth_types::time::Timestamp;
 
 use self::past::past_hold;
-use super::outcomes::{DateStatus, are_tasks_done, has_params, is_current, window_of};
+use super::outcomes::join::input_of;
+use super::outcomes::{
+    DateStatus, are_tasks_done, has_succeeded, is_current, outcome_for, params_key, status_of, window_of,
+};
+use super::run::params::value_reads;
 use super::semaphores::{Shortage, shortages};
 use crate::hooks::Blocker;
 use crate::{State, hooks};
@@ -118,16 +122,12 @@ pub(super) fn holds<'a>(state: &'a State, run: &'a Run) -> impl Iterator<Item = 
 
 /// Returns true if the run was requested only to cover its logical date, which has succeeded since.
 fn is_redundant(state: &State, run: &Run) -> bool {
-    let succeeded = || state.date_status(run.job, run.logical_date) == DateStatus::Succeeded;
     match run.cause {
         _ if run.retries.is_some() => false,
-        RunCause::Schedule { .. } => succeeded(),
+        RunCause::Schedule { .. } => state.date_status(run.job, run.logical_date) == DateStatus::Succeeded,
         RunCause::After(_) => {
-            let outcome = state.tables.outcomes().get(&(run.job, run.logical_date));
-            let is_same_work = outcome.is_some_and(|outcome| {
-                    matches!(outcome.kind, OutcomeKind::Run(id) if has_params(state, id, run.params.as_deref()))
-                });
-            joins_on_date(state, run) && succeeded() && is_same_work
+            let outcome = outcome_for(state, run.job, run.logical_date, params_key(state, run));
+            joins_on_date(state, run) && outcome.is_some_and(|outcome| outcome.succeeded)
         }
         RunCause::Backfill { id, .. } => {
             let backfill = state.tables.batches().get(&id).and_then(|batch| batch.backfill());
@@ -201,25 +201,23 @@ fn unmet_dates<'a>(
     let upstream = state.job_named(state.job(run.job).tenant, &after.jobs[position]);
     required_dates(state, run, after, position).iter().filter_map(move |&date| {
         let Some(upstream) = upstream else { return Some((date, DateStatus::Missing)) };
-        if provides(state, upstream, date, after) || has_own_input(state, run, upstream, date) {
+        let input = input_of(state, run, upstream, date, &mut 0);
+        // Only the latest run of a date can have written the data that is there now.
+        let is_provided = if input == state.tables.outcomes().get(&(upstream, date)) {
+            provides(state, upstream, date, after)
+        } else {
+            input.is_some_and(|outcome| has_succeeded(state, outcome, after.tasks_of(&after.jobs[position])))
+        };
+        if is_provided {
             return None;
         }
-        let status = state.date_status(upstream, date);
+
+        let status = status_of(state, input);
         // A run that its upstream jobs triggered must not get stuck when their outcomes are evicted.
         let is_evicted = Some(date) <= state.job(upstream).evicted_until;
         let allows_missing = (is_evicted && matches!(run.cause, RunCause::After(_)))
             || (after.allow_gaps && is_decided(state, upstream, date));
         (status != DateStatus::Missing || !allows_missing).then_some((date, status))
-    })
-}
-
-/// Returns true if a run has inherited parameters from a successful run of `upstream`. Other runs of that job for the
-/// same date do different work.
-fn has_own_input(state: &State, run: &Run, upstream: JobHandle, date: Timestamp) -> bool {
-    let trigger = run.upstream.filter(|_| run.params.is_some()).and_then(|run| state.tables.runs().get(run));
-    trigger.is_some_and(|trigger| {
-        (trigger.job, trigger.logical_date) == (upstream, date)
-            && matches!(trigger.state, RunState::Ended { reason: EndReason::Succeeded, .. })
     })
 }
 
@@ -263,12 +261,13 @@ fn is_interval_empty(state: &State, run: &Run) -> bool {
 }
 
 fn same_date_hold(state: &State, run: &Run) -> Option<Hold> {
+    let has_defaults = || params_key(state, run) == ParamsKey::DEFAULTS;
     let covers_date = match run.cause {
         RunCause::Schedule { .. } | RunCause::Backfill { .. } => true,
         // Runs with explicit parameters do different work, for example one for each customer.
-        RunCause::After(_) => joins_on_date(state, run) && run.params.is_none(),
+        RunCause::After(_) => joins_on_date(state, run) && has_defaults(),
         RunCause::Manual(_) | RunCause::Parent { .. } => {
-            !run.ad_hoc && run.params.is_none() && !run.is_forced_start()
+            !run.ad_hoc && has_defaults() && !run.is_forced_start()
         }
         RunCause::Inputs { .. }
         | RunCause::Repair { .. }
@@ -358,6 +357,14 @@ fn admission_cost(state: &State, run: &Run) -> usize {
     let is_limited = run.cause.batch().is_some() || run_limit(state, run.job).is_some();
     let tasks = required_upstream(state, run).and_then(|after| after.tasks.values().map(Vec::len).max());
     let mut reads = 0;
+    if let Some(after) = required_upstream(state, run)
+        && !state.spec(run.spec).params.is_empty()
+    {
+        reads += value_reads(run.params.as_deref()) * (upstream + times);
+        for job in after.jobs.iter().filter_map(|name| state.job_named(state.job(run.job).tenant, name)) {
+            input_of(state, run, job, run.logical_date, &mut reads);
+        }
+    }
     past_hold(state, run, &mut reads);
     hooks::service_rival(state, run, &mut reads);
     (upstream + times) * tasks.unwrap_or(1)

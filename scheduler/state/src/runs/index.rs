@@ -57,6 +57,9 @@ impl Index {
             let is_old = Some(date) <= tables.jobs().get(job).and_then(|job| job.evicted_until);
             *self.runs.outcomes_of_job.entry((job, is_old)).or_default() += 1;
         }
+        for (&((job, _), _), _) in tables.other_outcomes().iter() {
+            *self.runs.other_outcomes_of_job.entry(job).or_default() += 1;
+        }
         for (handle, step) in tables.steps().iter() {
             if self.needs_placement(tables, step) {
                 self.requeue(tables, handle);

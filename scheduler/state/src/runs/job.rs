@@ -35,8 +35,8 @@ use crate::{cluster, hooks, store};
 /// Maximum number of old schedules retained per job. A replaced schedule is retained until all of its due
 /// times have been run or skipped.
 const SUPERSEDED_MAX: usize = 64;
-/// Maximum number of past schedules retained per job, to tell downstream jobs which times were scheduled.
-const PAST_SCHEDULES_MAX: usize = 8;
+/// Maximum number of past schedules retained per job, to tell which times were scheduled.
+const PAST_SCHEDULES_MAX: usize = 10;
 
 pub(crate) fn submit(cx: &mut Change<'_>, submit: Submit) -> Result<Reply, Rejection> {
     if let Some(spec) = &submit.spec {
@@ -304,7 +304,7 @@ fn update_job(cx: &mut Change<'_>, handle: JobHandle, spec: &Arc<JobSpec>, enabl
     cx.state.index.remove_dependencies(tenant, handle, &old);
     cx.state.index.add_dependencies(tenant, handle, spec);
     if old.after != spec.after {
-        hooks::forget_join(cx, handle);
+        hooks::remap_join(cx, handle, old.after.as_ref(), spec.after.as_ref());
     }
     cx.state.index.refund_job(&cx.state.tables, handle);
     let after = if same_spec { before } else { replace_spec(cx, before, spec) };
@@ -341,9 +341,13 @@ fn replace_schedule(
     let until = cx.now;
     tables::jobs::update(cx.state, handle, |job| {
         job.suspended_count = job.suspended_count.filter(|_| same_count);
-        if old_when != new_when {
+        if old_when.is_some() && old_when != new_when {
             job.past_schedules.push(PastSchedule { when: old_when.cloned(), until });
-            job.past_schedules.drain(..job.past_schedules.len().saturating_sub(PAST_SCHEDULES_MAX));
+        }
+        // The first schedule stays, because it also covers the time before the job existed.
+        if job.past_schedules.len() > PAST_SCHEDULES_MAX {
+            job.past_schedules.remove(1);
+            job.past_schedules[1].when = None;
         }
     });
     // The schedule of a paused or stopped job begins when the job is resumed.

@@ -1,22 +1,27 @@
 //! Queries over the outcome of each logical date of a job, and over dependencies between jobs.
 //!
 //! A run of any cause updates the outcome of its logical date, so "has this date succeeded?" has one answer for
-//! schedules, backfills and downstream jobs.
+//! schedules, backfills and downstream jobs. A date has one outcome for each [`ParamsKey`], and the latest of them
+//! answers for readers that name no parameters.
 
+pub(super) mod join;
 pub(super) mod record;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunId};
-use berth_types::job_spec::{TaskRole, UpstreamJobs, Values};
-use berth_types::model::{OutcomeKind, Run, RunState, StepState, Window};
+use berth_types::job_spec::{JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult};
+use berth_types::model::{Job, Outcome, OutcomeKind, ParamsKey, Run, RunCause, RunState, StepState, Window};
 use berth_types::time::Timestamp;
 
+use super::admission::provides;
 use crate::{State, hooks, store};
 
 /// Maximum number of jobs to visit when following dependencies between jobs.
 const VISITED_JOBS_MAX: usize = 1_000;
+/// Number of an upstream job's latest dates that are searched for a failure.
+const RECENT_DATES_MAX: usize = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DateStatus {
@@ -39,18 +44,46 @@ pub(crate) enum Timezone {
 
 impl State {
     pub fn date_status(&self, job: JobHandle, date: Timestamp) -> DateStatus {
-        let Some(outcome) = self.tables.outcomes().get(&(job, date)) else { return DateStatus::Missing };
-        let OutcomeKind::Run(id) = outcome.kind else { return DateStatus::Missing };
-        if outcome.succeeded {
-            return DateStatus::Succeeded;
+        status_of(self, self.tables.outcomes().get(&(job, date)))
+    }
+
+    /// Names the latest date for which `job` has not run because `upstream` has failed, and the command that releases it.
+    pub fn describe_upstream_failure(&self, job: JobHandle, upstream: JobHandle) -> Option<String> {
+        let after = self.spec(self.job(job).spec).after.as_ref()?;
+        if after.on != UpstreamResult::Succeeded {
+            return None;
         }
-        match self.run_with_id(id).map(|run| self.run(run)) {
-            Some(Run { state: RunState::Ended { .. }, started: None, retries: None, .. }) => {
-                DateStatus::Missing
+
+        let is_held = |date: Timestamp| match after.join {
+            JoinPolicy::SameRun => {
+                self.tables.outcomes().get(&(job, date)).is_some_and(|own| match own.kind {
+                    OutcomeKind::Skipped(_) => true,
+                    OutcomeKind::Run(_) => self.index.waiting_runs_of(job, date..=date).next().is_some(),
+                })
             }
-            Some(Run { state: RunState::Ended { .. }, .. }) | None => DateStatus::Failed(id),
-            Some(_) => DateStatus::Unfinished(id),
-        }
+            JoinPolicy::Window => {
+                let next = self.index.waiting_runs_of(job, date..=Timestamp::MAX).next();
+                next.and_then(|run| self.run(run).interval.as_ref())
+                    .is_some_and(|interval| interval.from < date)
+            }
+            JoinPolicy::Latest => false,
+        };
+        let history = self.tables.outcomes().range((upstream, Timestamp(0))..=(upstream, Timestamp::MAX));
+        let (date, run) = history.rev().take(RECENT_DATES_MAX).find_map(|(&(_, date), outcome)| {
+            let DateStatus::Failed(run) = status_of(self, Some(outcome)) else { return None };
+            let holds = !outcome.ad_hoc && is_held(date) && !provides(self, upstream, date, after);
+            holds.then_some((date, run))
+        })?;
+
+        let name = &self.job(job).name;
+        let failed = &self.job(upstream).name;
+        let date = date.rfc3339();
+        let remedy = if self.run_with_id(run).is_some() {
+            format!("berth run retry {run}")
+        } else {
+            format!("berth job run {failed} --as-of {date}")
+        };
+        Some(format!("job {name} needs the run of {failed} for {date}, which has failed; run `{remedy}`"))
     }
 
     /// Returns true if a backfill has nothing to do for a date. If only the job's downstream jobs lack a run, the backfill
@@ -89,23 +122,60 @@ impl State {
     }
 }
 
+pub(crate) fn status_of(state: &State, outcome: Option<&Outcome>) -> DateStatus {
+    let Some(outcome) = outcome else { return DateStatus::Missing };
+    let OutcomeKind::Run(id) = outcome.kind else { return DateStatus::Missing };
+    if outcome.succeeded {
+        return DateStatus::Succeeded;
+    }
+    match state.run_with_id(id).map(|run| state.run(run)) {
+        Some(Run { state: RunState::Ended { .. }, started: None, retries: None, .. }) => DateStatus::Missing,
+        Some(Run { state: RunState::Ended { .. }, .. }) | None => DateStatus::Failed(id),
+        Some(_) => DateStatus::Unfinished(id),
+    }
+}
+
+/// Returns the outcome of a date for one set of parameters.
+pub(crate) fn outcome_for(
+    state: &State,
+    job: JobHandle,
+    date: Timestamp,
+    key: ParamsKey,
+) -> Option<&Outcome> {
+    let latest = state.tables.outcomes().get(&(job, date))?;
+    if latest.params_key == key {
+        Some(latest)
+    } else {
+        state.tables.other_outcomes().get(&((job, date), key))
+    }
+}
+
+pub(super) fn params_key(state: &State, run: &Run) -> ParamsKey {
+    // The list of events is the run's input, and not a choice of what it does.
+    if run.params.is_none() || matches!(run.cause, RunCause::TriggerEvents { .. }) {
+        return ParamsKey::DEFAULTS;
+    }
+    ParamsKey::of(state.spec(run.spec), run.params.as_deref())
+}
+
+/// Returns true if a run is ad hoc, or repeats the date of one that was.
+pub(crate) fn is_ad_hoc(state: &State, run: &Run) -> bool {
+    let may_repeat = run.cause.is_explicit() || run.cause.batch().is_some();
+    let outcome = || state.tables.outcomes().get(&(run.job, run.logical_date));
+    run.ad_hoc || (may_repeat && outcome().is_some_and(|outcome| outcome.ad_hoc))
+}
+
 /// Returns true if the run was given other parameters than the job's automatic runs get. It may do different
 /// work, such as that of a single customer, so its result says nothing about its logical date.
 pub(crate) fn is_variant(state: &State, run: &Run) -> bool {
     let spec = state.spec(run.spec);
     // The children of one parent share a logical date.
     let shares_date = spec.schedule.is_some() || spec.after.is_some() || run.cause.parent().is_some();
-    run.cause.is_explicit() && run.params.is_some() && shares_date
-}
-
-/// Returns true if a run was given exactly these parameters. One whose record has expired counts as having none.
-pub(crate) fn has_params(state: &State, id: RunId, params: Option<&Values>) -> bool {
-    let own = state.run_with_id(id).and_then(|run| state.run(run).params.as_deref());
-    own == params.filter(|params| !params.is_empty())
+    run.cause.is_explicit() && shares_date && params_key(state, run) != ParamsKey::DEFAULTS
 }
 
 /// Returns true if a date has succeeded, or if its data is fresh because a run for another date produced it.
-pub(crate) fn is_done(state: &State, job: JobHandle, date: Timestamp) -> bool {
+fn is_done(state: &State, job: JobHandle, date: Timestamp) -> bool {
     state.date_status(job, date) == DateStatus::Succeeded
         || window_of(state, job, date).is_some_and(|window| hooks::window_blocker(state, window).is_none())
 }
@@ -136,8 +206,16 @@ pub(crate) fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> 
 
 /// Returns true if these tasks of a job have succeeded for a date, whatever became of the rest of their run.
 pub(crate) fn are_tasks_done(state: &State, job: JobHandle, date: Timestamp, tasks: &[String]) -> bool {
-    let Some(outcome) = state.tables.outcomes().get(&(job, date)) else { return false };
+    state.tables.outcomes().get(&(job, date)).is_some_and(|outcome| has_succeeded(state, outcome, tasks))
+}
+
+/// Returns true if these tasks of an outcome's run have succeeded, or the whole run if `tasks` is empty.
+pub(super) fn has_succeeded(state: &State, outcome: &Outcome, tasks: &[String]) -> bool {
     let OutcomeKind::Run(id) = outcome.kind else { return false };
+    if tasks.is_empty() {
+        return outcome.succeeded;
+    }
+
     let run = state.run_with_id(id).map(|run| state.run(run));
     tasks.iter().all(|task| {
         outcome.succeeded_tasks.as_ref().map_or(outcome.succeeded, |names| names.binary_search(task).is_ok())
@@ -172,7 +250,7 @@ pub(crate) fn required_tasks(state: &State, job: JobHandle, downstream: JobHandl
     after.map_or(&[], |after| after.tasks_of(&state.job(job).name))
 }
 
-/// Computes [`berth_types::model::Outcome::succeeded_tasks`] for a finished run, in sorted order.
+/// Computes [`Outcome::succeeded_tasks`] for a finished run, in sorted order.
 fn succeeded_tasks(state: &State, run: &Run, succeeded: bool) -> Option<Arc<Vec<String>>> {
     let mut steps = run.step_handles().map(|step| state.step(step));
     if succeeded
@@ -220,29 +298,37 @@ fn ancestors(state: &State, job: JobHandle) -> impl Iterator<Item = JobHandle> {
     ancestors.take(VISITED_JOBS_MAX)
 }
 
-/// Returns the time zone of a new run of a job, or `None` for UTC. Adds the number of dependencies that it
+/// Returns the time zone of a job's run for a date, or `None` for UTC. Adds the number of dependencies that it
 /// followed to `reads`.
-pub(super) fn timezone_of(
+pub(crate) fn timezone_of(
     state: &State,
     job: JobHandle,
+    date: Timestamp,
     fallback: Timezone,
     reads: &mut usize,
 ) -> Option<Arc<String>> {
-    let spec = state.spec(state.job(job).spec);
+    let record = state.job(job);
+    let spec = state.spec(record.spec);
     let of_data = spec.data.as_ref().map(|data| &data.timezone).filter(|zone| !zone.is_empty());
     let zone = match (&spec.schedule, of_data, fallback) {
-        (Some(schedule), ..) => &schedule.when.timezone,
+        (Some(schedule), ..) => past_timezone(record, date).unwrap_or(&schedule.when.timezone),
         (None, Some(zone), _) => zone,
         (None, None, Timezone::Inherited(zone)) => return zone,
         (None, None, Timezone::OfSource) if spec.after.is_none() => return None,
         (None, None, Timezone::OfSource) => {
-            let mut specs = ancestors(state, job).map(|job| state.spec(state.job(job).spec));
-            let schedule = specs.find_map(|spec| {
+            let (source, schedule) = ancestors(state, job).map(|job| state.job(job)).find_map(|source| {
+                let spec = state.spec(source.spec);
                 *reads += spec.after.as_ref().map_or(0, |after| after.jobs.len());
-                spec.schedule.as_ref()
-            });
-            &schedule?.when.timezone
+                Some((source, spec.schedule.as_ref()?))
+            })?;
+            past_timezone(source, date).unwrap_or(&schedule.when.timezone)
         }
     };
     (!zone.is_empty()).then(|| Arc::new(zone.clone()))
+}
+
+/// Returns the time zone of the schedule that was in force at `date`, or `None` if that is the current one.
+fn past_timezone(job: &Job, date: Timestamp) -> Option<&String> {
+    let mut since = job.past_schedules.iter().filter(|past| past.until > date);
+    since.find_map(|past| past.when.as_ref()).map(|when| &when.timezone)
 }

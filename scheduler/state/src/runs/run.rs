@@ -167,7 +167,7 @@ pub(crate) fn create_run(
         started_by: request.started_by.or_else(batch_owner).map(Arc::new),
         logical_date,
         moved_to: request.moved_to.map(Arc::new),
-        timezone: timezone_for(cx, job, request.timezone),
+        timezone: timezone_for(cx, job, logical_date, request.timezone),
         created: cx.now,
         first_step,
         steps,
@@ -220,9 +220,14 @@ pub(super) fn create_steps(cx: &mut Change<'_>, run: RunHandle, spec: &JobSpec) 
     (StepHandle(first), count(spec.tasks.len()))
 }
 
-pub(super) fn timezone_for(cx: &mut Change<'_>, job: JobHandle, fallback: Timezone) -> Option<Arc<String>> {
+pub(super) fn timezone_for(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    date: Timestamp,
+    fallback: Timezone,
+) -> Option<Arc<String>> {
     let mut reads = 0;
-    let timezone = timezone_of(cx.state, job, fallback, &mut reads);
+    let timezone = timezone_of(cx.state, job, date, fallback, &mut reads);
     cx.spend_on_reads(reads);
     timezone
 }

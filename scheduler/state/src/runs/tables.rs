@@ -8,9 +8,9 @@ use berth_types::id::{
 };
 use berth_types::model::{
     Attempt, AttemptImage, AttemptState, BlockedOn, ControlAttempt, ControlSubject, DoneTask, FileLocation,
-    ImagePins, Job, JobVersion, Outcome, Outputs, Preemption, Progress, PublishedPort, RequestClass,
-    Reservation, Run, RunState, RunSummary, RunWait, Semaphore, SpecRecord, Step, StepState, Task, TaskState,
-    TenantDay, Usage, Volume, Window,
+    ImagePins, Job, JobVersion, Outcome, Outputs, ParamsKey, Preemption, Progress, PublishedPort,
+    RequestClass, Reservation, Run, RunState, RunSummary, RunWait, Semaphore, SpecRecord, Step, StepState,
+    Task, TaskState, TenantDay, Usage, Volume, Window,
 };
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
@@ -42,6 +42,10 @@ tables! {
     /// Whether each logical date ran or was skipped, by job and date.
     7: outcomes: ColdTable<(JobHandle, Timestamp), Outcome> {
         charge memory = |&(job, _), outcome, state| Some((state.job(job).tenant, outcome.memory()));
+    },
+    /// The outcomes of a date for other parameters than those of its entry in `outcomes`, which is the latest.
+    180: other_outcomes: ColdTable<((JobHandle, Timestamp), ParamsKey), Outcome> {
+        charge memory = |&((job, _), _), outcome, state| Some((state.job(job).tenant, outcome.memory()));
     },
     /// Runs that have not been compacted.
     8: runs: HotTable<RunHandle, Run> {
@@ -187,6 +191,8 @@ tables! {
         pub(crate) queued_runs: OrdSet<(JobHandle, bool, Timestamp, RunHandle)>,
         /// Number of recorded outcomes, by job and whether their date precedes the job's retained history.
         pub(crate) outcomes_of_job: OrdMap<(JobHandle, bool), usize>,
+        /// Number of records in `other_outcomes`, for the jobs that have any.
+        pub(crate) other_outcomes_of_job: OrdMap<JobHandle, usize>,
         /// Steps with tasks awaiting placement, in each tenant's priority order.
         pub queue: OrdSet<QueueKey>,
         /// Like `queue`, for the steps whose control tasks the leader has yet to start. They are grouped by

@@ -1,6 +1,7 @@
 //! Downstream jobs: the command that finishes a run decides what that means for the jobs directly after it. Whatever
 //! could affect jobs further downstream (a new run, a retry or a skip) becomes a work item.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -8,13 +9,14 @@ use berth_types::encoding::hash;
 use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
 use berth_types::job_spec::{JoinPolicy, UpstreamJobs, UpstreamResult, Values};
 use berth_types::model::{
-    DownstreamRequest, Outcome, OutcomeKind, RootCause, Run, RunCause, RunState, RunWait, Step, WorkItem,
+    DownstreamRequest, Outcome, OutcomeKind, ParamsKey, RootCause, Run, RunCause, RunState, RunWait, Step,
+    WorkItem,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
 
 use super::tables;
-use crate::runs::{DateStatus, RunRequest, Timezone, run_id};
+use crate::runs::{DateStatus, Joined, RunRequest, Timezone, run_id};
 use crate::store::Change;
 use crate::{State, hooks, runs, store};
 
@@ -24,6 +26,7 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
     let job = run.job;
     let logical_date = run.logical_date;
     let no_downstream = run.no_downstream;
+    let ad_hoc = runs::is_ad_hoc(cx.state, run);
     wake_downstream(cx, job, logical_date..=logical_date);
     if no_downstream {
         return;
@@ -37,8 +40,7 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
         match (after.on, after.join) {
             // The run that succeeded in this one's place may have been told not to trigger downstream jobs.
             (UpstreamResult::Succeeded, JoinPolicy::SameRun)
-                if *reason == EndReason::Skipped(SkipReason::AlreadySucceeded)
-                    && run_for_date(cx, downstream, handle).is_none() =>
+                if *reason == EndReason::Skipped(SkipReason::AlreadySucceeded) =>
             {
                 join_same_date(cx, downstream, after, handle);
             }
@@ -46,18 +48,18 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
             // The success of tasks was passed on at once, unless the dependency was added since.
             (_, JoinPolicy::SameRun) if !tasks.is_empty() => {
                 if !runs::are_tasks_done(cx.state, job, logical_date, tasks) {
-                    skip_downstream(cx, downstream, logical_date, SkipReason::Upstream);
-                } else if run_for_date(cx, downstream, handle).is_none() {
+                    skip_downstream(cx, downstream, logical_date, ad_hoc, SkipReason::Upstream);
+                } else {
                     join_same_date(cx, downstream, after, handle);
                 }
             }
             _ if !tasks.is_empty() => {}
             (UpstreamResult::Succeeded, JoinPolicy::SameRun) if !reason.is_success() => {
-                skip_downstream(cx, downstream, logical_date, SkipReason::Upstream);
+                skip_downstream(cx, downstream, logical_date, ad_hoc, SkipReason::Upstream);
             }
             (on, _) if !on.includes(reason) => {}
             (UpstreamResult::Failed | UpstreamResult::Ended, _) => {
-                let request = request_after(cx, downstream, after, handle);
+                let request = request_after(cx.state, downstream, handle);
                 request_downstream(cx, request);
             }
             (UpstreamResult::Succeeded, _) => pass_success(cx, downstream, after, handle),
@@ -96,11 +98,12 @@ fn pass_success(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstr
     let date = run.logical_date;
     match after.join {
         // The result of a variant says nothing about its date.
-        JoinPolicy::SameRun | JoinPolicy::Window if !run.ad_hoc && runs::is_variant(cx.state, run) => {}
-        JoinPolicy::SameRun => match run_for_date(cx, job, upstream) {
-            Some(used) => runs::mark_outdated(cx, job, date, used, retries),
-            None => join_same_date(cx, job, after, upstream),
-        },
+        JoinPolicy::Window if !run.ad_hoc && runs::is_variant(cx.state, run) => {}
+        JoinPolicy::SameRun => {
+            for used in join_same_date(cx, job, after, upstream) {
+                runs::mark_outdated(cx, job, date, used, retries);
+            }
+        }
         JoinPolicy::Latest => join_latest(cx, job, after, upstream),
         JoinPolicy::Window => {
             if let Some((date, used)) = run_of_interval(cx, job, date) {
@@ -155,53 +158,66 @@ fn bit_of(cx: &Change<'_>, after: &UpstreamJobs, run: RunHandle) -> u64 {
 }
 
 /// Returns a request for a run of `job` that inherits the logical date, time zone and root cause of an upstream
-/// run.
-fn request_after(
+/// run. Its ID is unique to that result of the upstream run, which has more than one if it is retried.
+fn request_after(state: &State, job: JobHandle, upstream: RunHandle) -> DownstreamRequest {
+    let run = state.run(upstream);
+    let inherits_params =
+        run.params.as_deref().is_some_and(|values| runs::inheritable(state, values, job).next().is_some());
+    DownstreamRequest {
+        upstream,
+        job,
+        id: RunId(hash::fingerprint(&(job, (run.id, run.times_retried())))),
+        root: run.root_cause(),
+        logical_date: run.logical_date,
+        timezone: run.timezone.clone(),
+        inherits_timezone: true,
+        inherits_params,
+        partners: Vec::new(),
+        ad_hoc: runs::is_ad_hoc(state, run),
+    }
+}
+
+/// Requests a run of `job` for each set of parameters with which `upstream` and all other upstream jobs have succeeded
+/// for its logical date. Returns the runs that exist already.
+fn join_same_date(
     cx: &mut Change<'_>,
     job: JobHandle,
     after: &UpstreamJobs,
     upstream: RunHandle,
-) -> DownstreamRequest {
-    let params = runs::joined_params(cx, job, upstream, cx.state.run(upstream).logical_date).values;
+) -> Vec<RunId> {
     let run = cx.state.run(upstream);
-    let root = run.root_cause();
-    let logical_date = run.logical_date;
-    let timezone = run.timezone.clone();
-    // `join: same_run` has one run per logical date and parameters. Other downstream jobs have one per upstream result, and a
-    // retried run has more than one result.
-    let id = if after.on != UpstreamResult::Succeeded || after.join == JoinPolicy::Latest {
-        RunId(hash::fingerprint(&(job, (run.id, run.times_retried()))))
-    } else {
-        joined_run_id(cx.state, job, logical_date, &params)
-    };
-    let inherits_params =
-        run.params.as_deref().is_some_and(|values| runs::inheritable(cx.state, values, job).next().is_some());
-    DownstreamRequest {
-        upstream,
-        job,
-        id,
-        root,
-        logical_date,
-        timezone,
-        inherits_timezone: true,
-        inherits_params,
+    // The result of a variant says nothing about its date.
+    if !run.ad_hoc && runs::is_variant(cx.state, run) {
+        return Vec::new();
     }
-}
 
-/// Requests a run of `job` if all of its upstream jobs have succeeded for the logical date of `upstream`.
-fn join_same_date(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstream: RunHandle) {
-    let request = request_after(cx, job, after, upstream);
-    let tenant = cx.state.job(job).tenant;
-    let has_succeeded = |name: &String| {
-        cx.state.job_named(tenant, name).is_some_and(|job| match after.tasks_of(name) {
-            [] => runs::is_done(cx.state, job, request.logical_date),
-            tasks => runs::are_tasks_done(cx.state, job, request.logical_date, tasks),
-        })
+    let mut reads = 0;
+    let joins = runs::join_by_date(cx.state, job, after, run, &mut reads);
+    cx.spend_on_reads(reads);
+    let request = request_after(cx.state, job, upstream);
+    let date = request.logical_date;
+    let Some(joins) = joins else {
+        // This replaces the date's latest outcome, so that the job's history shows that runs are lacking.
+        let outcome =
+            Outcome { ad_hoc: request.ad_hoc, ..Outcome::new(OutcomeKind::Skipped(SkipReason::Full)) };
+        runs::record_skipped_outcome(cx, job, date, outcome);
+        return Vec::new();
     };
-    if after.jobs.iter().all(has_succeeded) {
-        // The time zone must not depend on which upstream job finished last.
-        request_downstream(cx, DownstreamRequest { inherits_timezone: after.jobs.len() == 1, ..request });
+
+    let mut existing = Vec::new();
+    for Joined { values, partners, is_ready } in joins {
+        let id = joined_run_id(cx.state, job, date, &values);
+        if let Some(used) = run_for_date(cx.state, job, date, &values) {
+            existing.push(used);
+        } else if cx.state.has_run(id) {
+            existing.push(id);
+        } else if is_ready {
+            // The time zone must not depend on which upstream job finished last.
+            let inherits_timezone = after.jobs.len() == 1;
+            request_downstream(cx, DownstreamRequest { id, partners, inherits_timezone, ..request.clone() });
+        }
     }
+    existing
 }
 
 /// Records the success of `upstream`, and requests a run of `job` once each upstream job has an unused one.
@@ -211,6 +227,7 @@ fn join_latest(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstre
     let run = cx.state.run(upstream);
     if join.succeeded == 0 || run.logical_date >= join.logical_date {
         (join.logical_date, join.timezone) = (run.logical_date, run.timezone.clone());
+        join.ad_hoc = runs::is_ad_hoc(cx.state, run);
     }
     join.succeeded |= bit_of(cx, after, upstream);
     if (join.succeeded.count_ones() as usize) < after.jobs.len() {
@@ -219,30 +236,30 @@ fn join_latest(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstre
     }
     let logical_date = join.logical_date;
     let timezone = join.timezone;
-    let request = request_after(cx, job, after, upstream);
-    request_downstream(cx, DownstreamRequest { logical_date, timezone, ..request });
+    let request = request_after(cx.state, job, upstream);
+    request_downstream(cx, DownstreamRequest { logical_date, timezone, ad_hoc: join.ad_hoc, ..request });
 }
 
 fn request_downstream(cx: &mut Change<'_>, request: DownstreamRequest) {
-    let DownstreamRequest { job, logical_date, .. } = request;
+    let DownstreamRequest { job, logical_date, ad_hoc, .. } = request;
     if hooks::downstream_run_recovered(cx, job, logical_date) {
         return;
     }
     if store::is_queue_full(cx, cx.state.job(job).tenant) {
-        skip_downstream(cx, job, logical_date, SkipReason::Full);
+        skip_downstream(cx, job, logical_date, ad_hoc, SkipReason::Full);
     } else {
         cx.enqueue_work(WorkItem::Request(Arc::new(request)));
     }
 }
 
 pub(crate) fn create_downstream_run(cx: &mut Change<'_>, request: &DownstreamRequest) {
-    let DownstreamRequest { upstream, job, id, root, logical_date, .. } = *request;
+    let DownstreamRequest { upstream, job, id, root, logical_date, ad_hoc, .. } = *request;
     let Some(record) = cx.state.tables.jobs().get(job).filter(|job| !job.deleted) else { return };
     if !record.enabled || record.pause.is_some() {
-        return skip_downstream(cx, job, logical_date, SkipReason::Paused);
+        return skip_downstream(cx, job, logical_date, ad_hoc, SkipReason::Paused);
     }
     if runs::check_run_capacity(cx, job).is_err() {
-        return skip_downstream(cx, job, logical_date, SkipReason::Full);
+        return skip_downstream(cx, job, logical_date, ad_hoc, SkipReason::Full);
     }
     let timezone = if request.inherits_timezone {
         Timezone::Inherited(request.timezone.clone())
@@ -250,29 +267,21 @@ pub(crate) fn create_downstream_run(cx: &mut Change<'_>, request: &DownstreamReq
         Timezone::OfSource
     };
     let Some(params) = runs::inherited_params(cx, request) else {
-        return skip_downstream(cx, job, logical_date, SkipReason::Full);
+        return skip_downstream(cx, job, logical_date, ad_hoc, SkipReason::Full);
     };
     let moved_to = cx.state.tables.runs().get(upstream).and_then(|run| run.moved_start());
-    let request = RunRequest { params, moved_to, ..RunRequest::new(RunCause::After(root), logical_date) };
+    let request =
+        RunRequest { params, moved_to, ad_hoc, ..RunRequest::new(RunCause::After(root), logical_date) };
     runs::request_run_with_id(cx, id, job, RunRequest { upstream: Some(upstream), timezone, ..request });
 }
 
-/// Returns the run of a downstream job that already covers the logical date and the parameters of the run `upstream`:
-/// the one that upstream successes triggered, or any other that has succeeded or may still succeed.
-fn run_for_date(cx: &mut Change<'_>, job: JobHandle, upstream: RunHandle) -> Option<RunId> {
-    let date = cx.state.run(upstream).logical_date;
-    let params = runs::joined_params(cx, job, upstream, date);
-    let state = &*cx.state;
-    let triggered = joined_run_id(state, job, date, &params.values);
-    match (state.date_status(job, date), state.tables.outcomes().get(&(job, date))) {
-        // While the upstream runs disagree, some of them have yet to run for the new values.
-        (_, Some(&Outcome { kind: OutcomeKind::Run(id), .. })) if params.has_conflict => Some(id),
-        (
-            DateStatus::Succeeded | DateStatus::Unfinished(_),
-            Some(&Outcome { kind: OutcomeKind::Run(id), .. }),
-        ) if id == triggered || runs::has_params(state, id, Some(&params.values)) => Some(id),
-        _ => state.has_run(triggered).then_some(triggered),
-    }
+/// Returns the run of a job for a date and these values, whatever started it, if it has succeeded or may still succeed.
+fn run_for_date(state: &State, job: JobHandle, date: Timestamp, values: &Values) -> Option<RunId> {
+    let key = ParamsKey::of(state.spec(state.job(job).spec), Some(values));
+    let outcome = runs::outcome_for(state, job, date, key)?;
+    let OutcomeKind::Run(id) = outcome.kind else { return None };
+    matches!(runs::status_of(state, Some(outcome)), DateStatus::Succeeded | DateStatus::Unfinished(_))
+        .then_some(id)
 }
 
 /// Finds the run of `job` whose interval contains an upstream job's logical date, and returns it after its own date.
@@ -284,12 +293,19 @@ fn run_of_interval(cx: &Change<'_>, job: JobHandle, date: Timestamp) -> Option<(
     (interval.from < date).then_some((*own_date, id))
 }
 
-fn skip_downstream(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, reason: SkipReason) {
+fn skip_downstream(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    logical_date: Timestamp,
+    ad_hoc: bool,
+    reason: SkipReason,
+) {
     // Never overwrite an existing outcome. Otherwise a job that is reachable by several paths would be
     // visited once per path.
     if cx.state.tables.outcomes().get(&(job, logical_date)).is_none() {
         cx.spend_saturating(1);
-        runs::record_skip(cx, job, logical_date, reason, 1);
+        let outcome = Outcome { ad_hoc, ..Outcome::new(OutcomeKind::Skipped(reason)) };
+        runs::record_skipped_outcome(cx, job, logical_date, outcome);
     }
 }
 
@@ -308,21 +324,47 @@ pub(crate) fn skip_downstream_jobs(cx: &mut Change<'_>, job: JobHandle, logical_
     }
     let downstream_jobs: Vec<JobHandle> = cx.state.downstream_of(job).collect();
     cx.spend_on_reads(downstream_jobs.len());
+    let ad_hoc = cx.state.tables.outcomes().get(&(job, logical_date)).is_some_and(|outcome| outcome.ad_hoc);
     for downstream in downstream_jobs {
         let after = cx.state.spec(cx.state.job(downstream).spec).after.as_ref();
         if after.is_some_and(UpstreamJobs::joins_by_date) {
-            skip_downstream(cx, downstream, logical_date, SkipReason::Upstream);
+            skip_downstream(cx, downstream, logical_date, ad_hoc, SkipReason::Upstream);
         }
     }
 }
 
 /// Returns the ID of the run that upstream successes trigger in a job with `join: same_run`.
-pub(crate) fn joined_run_id(state: &State, job: JobHandle, date: Timestamp, params: &Values) -> RunId {
+fn joined_run_id(state: &State, job: JobHandle, date: Timestamp, params: &Values) -> RunId {
     let id = run_id(state, job, RunCause::After(RootCause::Schedule), date);
     if params.is_empty() { id } else { RunId(hash::fingerprint(&(id, params.clone()))) }
 }
 
-/// Forgets which upstream runs a job has seen, after its `after` has changed.
+/// Keeps the unused successes that a job with `join: latest` still depends on after its `after` has changed.
+pub(crate) fn remap_join(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    old: Option<&UpstreamJobs>,
+    new: Option<&UpstreamJobs>,
+) {
+    let Some(mut join) = tables::joins::remove(cx.state, &job) else { return };
+    let (Some(old), Some(new)) = (old, new) else { return };
+
+    let succeeded = std::mem::take(&mut join.succeeded);
+    for (position, name) in new.jobs.iter().enumerate() {
+        let Some(before) = old.jobs.iter().position(|other| other == name) else { continue };
+        if succeeded & (1 << before) != 0
+            && BTreeSet::from_iter(old.tasks_of(name)) == BTreeSet::from_iter(new.tasks_of(name))
+        {
+            join.succeeded |= 1 << position;
+        }
+    }
+
+    if new.join == JoinPolicy::Latest && join.succeeded != 0 {
+        tables::joins::insert(cx.state, job, join);
+    }
+}
+
+/// Forgets which upstream runs a deleted job has seen.
 pub(crate) fn forget_join(cx: &mut Change<'_>, job: JobHandle) {
     tables::joins::remove(cx.state, &job);
 }

@@ -3,9 +3,10 @@
 //! members may have different time zone data.
 
 mod decisions;
-pub(super) mod intervals;
+mod intervals;
 #[cfg(test)]
 mod tests;
+pub mod timetable;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::iter::successors;

@@ -12,7 +12,7 @@ use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{
     Attempt, AttemptState, ClockHistory, Counters, Cursor, Drain, ExecutorStatus, FileLocation, Header,
     Interval, Isolation, Job, LatestJoin, MaintenanceWindow, Node, NodeFacts, NodeState, Outcome,
-    OutcomeKind, Outputs, PastSchedule, Pause, Previous, PreviousTasks, RemovedNode, RequestClass,
+    OutcomeKind, Outputs, ParamsKey, PastSchedule, Pause, Previous, PreviousTasks, RemovedNode, RequestClass,
     RequestRecord, Retention, RootCause, Run, RunCause, RunRetries, RunState, RunSummary, RunWait,
     SpecRecord, Step, StepRetries, StepState, Stopping, Task, TaskState, Tenant, TimeGap, Timer, Unhealthy,
     Usage,
@@ -66,7 +66,8 @@ fn add_work(hashes: &mut Hashes) {
     let until = RunWait::Until(Timestamp(1));
     hashes.add_all("run-wait", &[RunWait::Queued, until, RunWait::Interval, RunWait::Runs, RunWait::Paused]);
     let timezone = Some(Arc::new("Europe/Berlin".into()));
-    hashes.add("latest-join", &LatestJoin { succeeded: 1, logical_date: Timestamp(2), timezone });
+    hashes
+        .add("latest-join", &LatestJoin { succeeded: 1, logical_date: Timestamp(2), timezone, ad_hoc: true });
     let ended = RunState::Ended { reason: EndReason::TimedOut, at: Timestamp(9) };
     hashes.add_all(
         "run-state",
@@ -297,6 +298,8 @@ fn an_outcome() -> Outcome {
         params: Some(Arc::new([("day".into(), "1".into())].into())),
         stale: false,
         no_downstream: false,
+        params_key: ParamsKey(5),
+        ad_hoc: true,
     }
 }
 

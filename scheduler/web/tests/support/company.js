@@ -44,7 +44,8 @@ export async function setUpCompany(cluster) {
       const spec = { schedule: { cron }, tasks: [fake("main", { exit_code: Number(ago % 17 === 0) })] };
       // Starting a run never replaces a scheduled job, so the spec is applied first.
       await cluster.submit(job, spec, {});
-      await cluster.submit(job, spec, { start: true, force: true, as_of_ms: Date.now() - ago * DAY_MS });
+      const as_of = new Date(Date.now() - ago * DAY_MS).toISOString();
+      await cluster.submit(job, spec, { start: true, force: true, as_of });
     }
   }
   return { waiting, failed: await cluster.waitForRun(await cluster.submit("analytics/orders", orders(cluster))) };

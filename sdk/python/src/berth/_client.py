@@ -140,7 +140,7 @@ class AsyncClient:
         job: Spec | Job | str,
         params: Mapping[str, object] | None = None,
         *,
-        as_of: datetime | None = None,
+        as_of: date | datetime | str | None = None,
         force: bool = False,
         idempotency_key: str | None = None,
     ) -> str:
@@ -149,6 +149,9 @@ class AsyncClient:
         `job` is either a spec, which is also registered (`Conflict` if that would replace a job that
         was deployed from a directory), or the name of a registered job (`NAME` or
         `TENANT/NAME`). Parameters set to `None` are omitted.
+
+        A `date` or a number of days ago, such as `"1d"`, stands for that day's scheduled time. Days and naive
+        times are in the job's time zone. A warning tells if the run does not count for a scheduled time.
 
         The run waits while the job is at its limit of concurrent runs, and, with `as_of` or `join: window`,
         until its upstream jobs have succeeded. With `force`, it waits only for its data inputs.
@@ -420,7 +423,7 @@ class AsyncClient:
         self,
         job: Spec | Job | str,
         params: Mapping[str, object] | None,
-        as_of: datetime | None,
+        as_of: date | datetime | str | None,
         force: bool,
         idempotency_key: str | None,
     ) -> str:
@@ -430,8 +433,12 @@ class AsyncClient:
         request.force = force
         request.params.update(formatted)
         if as_of:
-            request.as_of_ms = round(as_of.timestamp() * 1000)
-        return (await self._write("Jobs/Submit", request, jobs_pb2.SubmitReply, idempotency_key)).run
+            request.as_of = as_of if isinstance(as_of, str) else as_of.isoformat()
+
+        reply = await self._write("Jobs/Submit", request, jobs_pb2.SubmitReply, idempotency_key)
+        for note in reply.date_notes:
+            warnings.warn_explicit(note, UserWarning, request.job, 0)
+        return reply.run
 
     async def _write(
         self, method: str, request: _WriteRequest, reply: type[Reply], idempotency_key: str | None

@@ -15,10 +15,10 @@ pub use berth_types::command::BatchAction;
 pub struct Backfill {
     pub tenant: String,
     pub job: String,
-    /// Start of the range (inclusive), as Unix time in milliseconds.
-    pub from_ms: u64,
-    /// End of the range (inclusive).
-    pub until_ms: u64,
+    /// Start of the range (inclusive), in the syntax of [`crate::Submit::as_of`].
+    pub from: String,
+    /// End of the range (inclusive), or empty for now. A day includes all of its times.
+    pub until: String,
     pub mode: BackfillMode,
     /// Runs the latest date first.
     pub newest_first: bool,
@@ -70,8 +70,8 @@ impl Client {
         let request = v1::BackfillRequest {
             tenant: backfill.tenant,
             job: backfill.job,
-            from_ms: backfill.from_ms,
-            until_ms: backfill.until_ms,
+            from: backfill.from,
+            until: backfill.until,
             mode: backfill.mode.into(),
             newest_first: backfill.newest_first,
             max_parallel: backfill.max_parallel,

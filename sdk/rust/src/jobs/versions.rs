@@ -45,6 +45,12 @@ impl Client {
         let job = job.to_owned();
         let request = RollbackJobRequest { tenant, job, version, idempotency_key: key.wire() };
         let reply = self.write(key, call!(JobsClient::rollback, request)).await?;
-        Ok(Submitted { version: reply.version, changed: reply.changed, run: None, index: reply.index })
+        Ok(Submitted {
+            version: reply.version,
+            changed: reply.changed,
+            run: None,
+            index: reply.index,
+            date_notes: Vec::new(),
+        })
     }
 }

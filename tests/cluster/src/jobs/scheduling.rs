@@ -200,9 +200,9 @@ fn manual_runs_respect_limits_and_count_for_backfills() {
             schedule,
             "echo ${run.date} >> LOG; until test -e DIR/go; do sleep 0.1; done",
         )?;
-        berth(cluster, "job backfill daily --from 2026-03-01 --until 2026-03-04", 0, &[])?;
+        berth(cluster, "job backfill daily --from 2026-03-01 --until 2026-03-03", 0, &[])?;
         wait_for_log(cluster, "daily", &["2026-03-01"]).await?;
-        berth(cluster, "job run daily --as-of 2026-03-02T03:00:00Z", 0, &[])?;
+        berth(cluster, "job run daily --as-of 2026-03-02", 0, &[])?;
         wait_for_log(cluster, "daily", &["2026-03-01", "2026-03-02"]).await?;
         berth(cluster, "job run daily --as-of 2026-02-01T03:00:00Z", 0, &["`concurrency: 1`, the default"])?;
         berth(cluster, "job run daily --as-of 2026-02-02T03:00:00Z --force", 0, &[])?;

@@ -105,7 +105,7 @@ fn job_examples_work_against_real_stores() {
                 .replace("pg_dump", &tools.join("pg_dump").display().to_string());
             fs::write(dir.join("example.yaml"), spec)?;
             check_output(
-                &secure.local(&["job", "run", "example.yaml", "--wait", "--as-of", "2026-01-31"])?,
+                &secure.local(&["job", "run", "example.yaml", "--wait", "--as-of", "2026-01-31T00:00"])?,
                 0,
                 &["succeeded"],
             )?;

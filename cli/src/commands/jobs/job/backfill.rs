@@ -4,23 +4,22 @@ use berth_client::{Backfill as Request, BackfillMode};
 use clap::ValueEnum;
 
 use super::JobArg;
-use crate::args::timestamp::PastTimestampArg;
+use crate::args::timestamp::LogicalDateArg;
 use crate::commands::jobs::batch::StartArgs;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
-use crate::output::units;
 use crate::session::Session;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Backfill {
     #[command(flatten)]
     job: JobArg,
-    /// Start of the range: a timestamp, or a duration ago (e.g. 7d)
+    /// Start of the range: a day or time in the job's time zone, days ago (e.g. 7d), or a timestamp
     #[arg(long, value_name = "TIME")]
-    from: PastTimestampArg,
-    /// End of the range [default: now]
+    from: LogicalDateArg,
+    /// End of the range; a day includes all of its times [default: now]
     #[arg(long, value_name = "TIME")]
-    until: Option<PastTimestampArg>,
+    until: Option<LogicalDateArg>,
     /// Which scheduled times to run
     #[arg(long, value_enum, default_value_t = Mode::Missing)]
     mode: Mode,
@@ -48,21 +47,13 @@ enum Mode {
 }
 
 pub(crate) async fn run(session: &Session, args: Backfill) -> Result<Exit, Failure> {
-    let from_ms = args.from.0;
-    let until_ms = args.until.map_or_else(units::now_ms, |until| until.0);
-    if from_ms > until_ms {
-        let from = units::timestamp(from_ms);
-        let until = units::timestamp(until_ms);
-        return Err(Failure::usage(format!("--from ({from}) is later than --until ({until})"))
-            .help("set --from to the start of the range and --until, which defaults to now, to its end"));
-    }
     let client = session.client()?;
     let (tenant, job) = args.job.parts();
     let request = Request {
         tenant: tenant.to_owned(),
         job: job.to_owned(),
-        from_ms,
-        until_ms,
+        from: args.from.0,
+        until: args.until.map(|until| until.0).unwrap_or_default(),
         mode: match args.mode {
             Mode::Missing => BackfillMode::Missing,
             Mode::Failed => BackfillMode::Failed,

@@ -2,15 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use berth_calendar::CompiledSchedule;
-use berth_client::api::{JobView, wait_reason};
+use berth_client::api::wait_reason;
 use berth_client::{Client, Error, IdempotencyKey, Submit, Submitted};
-use berth_proto::convert::job_spec::schedule_from_proto;
-use berth_types::encoding::canonical::Digested;
-use berth_types::job_spec::{JobSpec, ScheduleOwner, TaskSpec};
+use berth_types::job_spec::{JobSpec, TaskSpec};
 use berth_types::name::NAME_MAX;
-use berth_types::time::Timestamp;
-use berth_types::time::business::BusinessCalendar;
 use clap::{Args, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};
@@ -18,9 +13,8 @@ use serde_json::{Value, json};
 use super::registered_spec;
 use super::specs::Batch;
 use crate::args::duration::DurationArg;
-use crate::args::timestamp::PastTimestampArg;
+use crate::args::timestamp::LogicalDateArg;
 use crate::commands::completion;
-use crate::commands::jobs::calendar;
 use crate::commands::jobs::job::largest_node;
 use crate::commands::runs::run::{report_waiting, wait};
 use crate::failure::Failure;
@@ -46,10 +40,10 @@ pub(crate) struct Run {
     /// Set a job parameter (repeatable); a list is a JSON array
     #[arg(short = 'p', long = "param", value_name = "NAME=VALUE", value_parser = parse_param)]
     params: Vec<(String, String)>,
-    /// Logical date of the run: a timestamp, or a duration ago (e.g. 1d); tasks read it from BERTH_LOGICAL_DATE.
-    /// A run with -p does not count for this date if the job has a schedule or upstream jobs [default: now]
+    /// Logical date of the run: a day or time in the job's time zone, days ago (e.g. 1d), or a timestamp. A day
+    /// stands for its scheduled time [default: now]
     #[arg(long, value_name = "TIME")]
-    as_of: Option<PastTimestampArg>,
+    as_of: Option<LogicalDateArg>,
     /// Do not trigger downstream jobs
     #[arg(long)]
     no_downstream: bool,
@@ -118,13 +112,11 @@ impl Run {
             Target::File(spec) => spec.upload.as_deref().and_then(spec_file::left_out),
             Target::Registered { .. } => None,
         };
-        let has_date = self.as_of.is_some();
-        let has_params = !self.params.is_empty();
         let configure = |submit| {
             let submit =
                 self.params.into_iter().fold(submit, |all: Submit, (name, value)| all.param(name, value));
             let submit = match self.as_of {
-                Some(timestamp) => submit.as_of(timestamp.0),
+                Some(date) => submit.as_of(date.0),
                 None => submit,
             };
             let submit = if self.force { submit.force() } else { submit };
@@ -139,8 +131,8 @@ impl Run {
                  RUN --spec"
             ));
         }
-        if has_date && let Some(message) = Box::pin(date_warning(session, &client, &run, has_params)).await {
-            session.output.warn(&message);
+        for message in &submitted.date_notes {
+            session.output.warn(&berth_spec::escape(message));
             warnings.push(json!({ "severity": "warning", "message": message }));
         }
         let wait_reason = report_waiting(session, &client, &run).await;
@@ -177,42 +169,6 @@ impl Run {
             )));
         }
         Ok(exit)
-    }
-}
-
-/// Explains why a run does not count for the date that the user probably meant. Request errors are ignored,
-/// because the run has already started.
-async fn date_warning(session: &Session, client: &Client, run: &str, has_params: bool) -> Option<String> {
-    let run = client.run(run).await.ok()?;
-    let job = client.job(&run.tenant, &run.job, 0).await.ok()?;
-    let has_upstream = job.spec.as_ref().is_some_and(|spec| spec.after.is_some());
-    if has_params && (job.schedule.is_some() || has_upstream) {
-        let message = "a run with -p does not count as the job's run for its logical date: it does not \
-            satisfy backfills or downstream jobs, and does not change the job's health";
-        return Some(message.to_owned());
-    }
-    let when = schedule_from_proto(job.schedule.clone()?).ok()?.when;
-    let calendar = calendar::fetch(session, &job.tenant, &when).await.ok()?;
-    unscheduled_date_warning(&job, calendar.as_ref(), Timestamp(run.logical_date_ms))
-}
-
-/// Returns a warning if the job has a schedule and `date` is not one of its times.
-fn unscheduled_date_warning(
-    job: &JobView,
-    calendar: Option<&Digested<BusinessCalendar>>,
-    date: Timestamp,
-) -> Option<String> {
-    let schedule = schedule_from_proto(job.schedule.clone()?).ok()?;
-    let owner = ScheduleOwner { tenant: &job.tenant, job: &job.name, calendar };
-    let schedule = CompiledSchedule::new(&schedule.when, owner).ok()?;
-    let problem = format!("{} is not a scheduled time of {}/{}", date.rfc3339(), job.tenant, job.name);
-    match schedule.next_after(Timestamp(date.0.saturating_sub(1))).map(|next| next.at) {
-        Some(next) if next == date => None,
-        Some(next) => Some(format!(
-            "{problem}, so this run does not count for the next one, {0}; to run that one, use --as-of {0}",
-            next.rfc3339()
-        )),
-        None => Some(format!("{problem}, and the schedule has no later times")),
     }
 }
 
@@ -310,24 +266,4 @@ pub(crate) async fn start(
     };
     let run = submitted.run.clone().ok_or(Error::Malformed { what: "the run ID" })?;
     Ok(Started { submitted, run, warnings })
-}
-
-#[cfg(test)]
-mod tests {
-    use berth_proto::convert::job_spec::schedule_to_proto;
-
-    use super::*;
-
-    #[test]
-    fn warns_about_a_date_that_is_not_scheduled() {
-        let text = "apiVersion: berth/v1\nkind: Job\nname: j\nschedule: { cron: \"0 3 * * *\" }\n\
-            tasks: [{ name: t, exec: { command: [x] } }]\n";
-        let spec = berth_spec::parse(text.as_bytes(), "job.yaml").unwrap().job;
-        let job = JobView { schedule: spec.schedule.as_ref().map(schedule_to_proto), ..JobView::default() };
-        let hour = |hours: u64| Timestamp(hours * 3_600_000);
-        assert_eq!(unscheduled_date_warning(&job, None, hour(27)), None);
-        let warning = unscheduled_date_warning(&job, None, hour(24)).unwrap();
-        assert!(warning.ends_with("--as-of 1970-01-02T03:00:00Z"), "{warning}");
-        assert_eq!(unscheduled_date_warning(&JobView::default(), None, hour(24)), None);
-    }
 }

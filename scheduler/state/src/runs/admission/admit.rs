@@ -24,15 +24,15 @@ use berth_types::job_spec;
 use berth_types::job_spec::Overlap;
 use berth_types::model::transition::Phased;
 use berth_types::model::{
-    CancelCause, Interval, Job, PostponedWork, Run, RunState, RunWait, StepState, Timer, WorkItem,
+    CancelCause, Interval, Job, ParamsKey, PostponedWork, Run, RunState, RunWait, StepState, Timer, WorkItem,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
-use super::past::{depends_on_past, is_regular};
+use super::past::depends_on_past;
 use super::{Admission, Hold, admission_cost, busy_cost, running_outside_batches};
-use crate::runs::outcomes::Timezone;
 use crate::runs::outcomes::record::record_run;
+use crate::runs::outcomes::{Timezone, is_ad_hoc};
 use crate::runs::retry::resume_step;
 use crate::runs::run::step::fail_waiting_step;
 use crate::runs::run::stop::{cancel_runs, existing_runs};
@@ -138,7 +138,11 @@ pub(in crate::runs) fn wake_successors(cx: &mut Change<'_>, job: JobHandle, date
     }
     let mut reads = 0;
     let later = cx.state.index.waiting_runs_of(job, date + Millis(1)..=Timestamp::MAX);
-    let next = later.map(|run| cx.state.run(run).logical_date).inspect(|_| reads += 1).find(is_regular);
+    let next = later
+        .map(|run| cx.state.run(run))
+        .inspect(|_| reads += 1)
+        .find(|run| !is_ad_hoc(cx.state, run))
+        .map(|run| run.logical_date);
     cx.spend_on_reads(reads);
     if let Some(next) = next {
         // Each set of inherited parameters has its own next date.
@@ -345,8 +349,8 @@ fn adopt_latest_semaphores(cx: &mut Change<'_>, handle: RunHandle) {
 }
 
 /// Moves a run that has never started to its job's latest version. The run keeps its version if the new one
-/// rejects its parameters, would materialize a different time window, or has more tasks while the tenant has used
-/// up its share of memory.
+/// rejects its parameters or changes their [`ParamsKey`], would materialize a different time window, or has more
+/// tasks while the tenant has used up its share of memory.
 fn switch_to_latest_version(cx: &mut Change<'_>, handle: RunHandle) {
     let run = cx.state.run(handle);
     let Job { spec, version, .. } = *cx.state.job(run.job);
@@ -359,6 +363,7 @@ fn switch_to_latest_version(cx: &mut Change<'_>, handle: RunHandle) {
     let params = run.params.as_deref().cloned().unwrap_or_default();
     if target.map(|target| target.window) != run.target.as_ref().map(|target| target.window)
         || job_spec::params_error(&latest.params, &params).is_some()
+        || ParamsKey::of(&latest, Some(&params)) != ParamsKey::of(cx.state.spec(run.spec), Some(&params))
         || (latest.tasks.len() > usize::from(run.steps)
             && !store::has_memory(cx.state, cx.state.job(run.job).tenant))
     {
@@ -377,7 +382,7 @@ fn switch_to_latest_version(cx: &mut Change<'_>, handle: RunHandle) {
         let (first_step, steps) = create_steps(cx, handle, &latest);
         retain_spec(cx.state, spec);
         release_spec(cx.state, run.spec);
-        let timezone = timezone_for(cx, run.job, Timezone::Inherited(run.timezone));
+        let timezone = timezone_for(cx, run.job, run.logical_date, Timezone::Inherited(run.timezone));
         tables::runs::update(cx.state, handle, |run| {
             (run.spec, run.version, run.timezone) = (spec, version, timezone);
             (run.first_step, run.steps, run.steps_open) = (first_step, steps, steps);

@@ -120,11 +120,8 @@ fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String
         })
         .map(|(date, _)| *date);
     if let Some(first) = absent.next() {
-        // A backfill supplies only times of the current schedule.
-        let upstream = state.job(state.job_named(state.job(run.job).tenant, name)?);
-        let is_current = upstream.past_schedules.last().is_none_or(|past| past.until < first);
         let first = first.rfc3339();
-        text += &match absent.next_back().filter(|_| is_current).map(Timestamp::rfc3339) {
+        text += &match absent.next_back().map(Timestamp::rfc3339) {
             Some(last) => {
                 format!("; run `berth job backfill {name} --from {first} --until {last} --mode failed`")
             }

@@ -1,20 +1,16 @@
 //! `depends_on_past`: a run waits for the previous logical date in its job's schedule and history (`docs/adr/0106`).
 
 use berth_types::id::JobHandle;
-use berth_types::job_spec::Values;
-use berth_types::model::{OutcomeKind, RootCause, Run, RunCause, RunState};
+use berth_types::model::{OutcomeKind, ParamsKey, RootCause, Run, RunCause, RunState};
 use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
 
 use super::Hold;
 use crate::State;
-use crate::hooks::joined_run_id;
-use crate::runs::outcomes::{DateStatus, date_sources, has_params, is_variant};
-
-/// Returns true if a logical date can be a scheduled time. The ad hoc dates in a job's history are never whole seconds.
-pub(crate) fn is_regular(date: &Timestamp) -> bool {
-    date.0.is_multiple_of(1000)
-}
+use crate::runs::outcomes::{
+    DateStatus, date_sources, is_ad_hoc, is_variant, outcome_for, params_key, status_of,
+};
+use crate::runs::run::params::value_reads;
 
 /// Returns true for a run that an upstream job has triggered. Each set of inherited parameters has its own sequence of dates.
 fn has_own_sequence(run: &Run) -> bool {
@@ -28,12 +24,7 @@ pub(crate) fn depends_on_past(state: &State, job: JobHandle) -> bool {
 /// Returns what `depends_on_past` makes a run wait for. Adds the number of records visited to `reads`.
 pub(super) fn past_hold(state: &State, run: &Run, reads: &mut usize) -> Option<Hold> {
     let Run { job, logical_date, .. } = *run;
-    if !depends_on_past(state, job)
-        || run.forced
-        || run.ad_hoc
-        || !is_regular(&logical_date)
-        || logical_date.0 == 0
-    {
+    if !depends_on_past(state, job) || run.forced || is_ad_hoc(state, run) || logical_date.0 == 0 {
         return None;
     }
     unmet_past_date(state, run, reads).map(Hold::Past).or_else(|| gap_hold(state, run, reads))
@@ -60,9 +51,9 @@ fn gap_hold(state: &State, run: &Run, reads: &mut usize) -> Option<Hold> {
     // The gap before a scheduled run is a pause, or the time before the job existed.
     let mut history = state.tables.outcomes().range((run.job, Timestamp(0))..(run.job, previous));
     let leaves_gap = run.cause.root() != RootCause::Schedule
-        && history.any(|((_, date), _)| {
+        && history.any(|(_, outcome)| {
             *reads += 1;
-            is_regular(date)
+            !outcome.ad_hoc
         });
     (leaves_gap || has_pending_upstream_run(state, run.job, previous)).then_some(Hold::Past(previous))
 }
@@ -87,11 +78,12 @@ fn unmet_past_date(state: &State, run: &Run, reads: &mut usize) -> Option<Timest
     let Run { job, logical_date, .. } = *run;
     let evicted = state.job(job).evicted_until.filter(|evicted| *evicted < logical_date);
     let history = state.tables.outcomes().range((job, evicted.unwrap_or_default())..(job, logical_date));
+    let key = params_key(state, run);
     let previous = history
         .rev()
         .inspect(|_| *reads += 1)
-        .filter(|((_, date), outcome)| is_regular(date) && was_meant_to_run(state, job, outcome.kind))
-        .find_map(|((_, date), _)| Some((*date, status_in_sequence(state, run, *date)?)));
+        .filter(|(_, outcome)| !outcome.ad_hoc && was_meant_to_run(state, job, outcome.kind))
+        .find_map(|((_, date), _)| Some((*date, status_in_sequence(state, run, key, *date)?)));
     let since = match previous {
         Some((date, DateStatus::Succeeded)) => date,
         Some((date, _)) => return Some(date),
@@ -103,28 +95,23 @@ fn unmet_past_date(state: &State, run: &Run, reads: &mut usize) -> Option<Timest
     let dates = since..=logical_date - Millis(1);
     let unfinished = state.index.running_runs_of(job).chain(state.index.waiting_runs_of(job, dates.clone()));
     unfinished
-        .inspect(|_| *reads += 1)
         .map(|other| state.run(other))
-        .filter(|other| !has_own_sequence(run) || !has_own_sequence(other) || other.params == run.params)
+        .inspect(|other| *reads += 1 + value_reads(other.params.as_deref()))
+        .filter(|other| !has_own_sequence(run) || !has_own_sequence(other) || params_key(state, other) == key)
+        .filter(|other| !is_ad_hoc(state, other))
         .map(|other| other.logical_date)
-        .find(|date| dates.contains(date) && is_regular(date))
+        .find(|date| dates.contains(date))
 }
 
 /// Returns the status of an earlier date for a run's own parameters, or `None` if it has run only with others.
-fn status_in_sequence(state: &State, run: &Run, date: Timestamp) -> Option<DateStatus> {
-    let kind = state.tables.outcomes().get(&(run.job, date)).map(|outcome| outcome.kind);
-    let Some(OutcomeKind::Run(latest)) = kind.filter(|_| has_own_sequence(run)) else {
-        return Some(state.date_status(run.job, date));
-    };
-    let own = joined_run_id(state, run.job, date, run.params.as_deref().unwrap_or(&Values::new()));
-    if own == latest || has_params(state, latest, run.params.as_deref()) {
-        return Some(state.date_status(run.job, date));
+fn status_in_sequence(state: &State, run: &Run, key: ParamsKey, date: Timestamp) -> Option<DateStatus> {
+    let latest = state.tables.outcomes().get(&(run.job, date));
+    let has_run = latest.is_some_and(|outcome| matches!(outcome.kind, OutcomeKind::Run(_)));
+    if !has_run || !has_own_sequence(run) {
+        return Some(status_of(state, latest));
     }
-    match state.run_result(own) {
-        Some(result) if result.is_success() => Some(DateStatus::Succeeded),
-        Some(_) => Some(DateStatus::Failed(own)),
-        None => state.has_run(own).then_some(DateStatus::Unfinished(own)),
-    }
+
+    outcome_for(state, run.job, date, key).map(|own| status_of(state, Some(own)))
 }
 
 /// Returns false for a date that was skipped because a user or the job's own policies asked for that.
@@ -146,7 +133,9 @@ pub(super) fn describe_past(state: &State, run: &Run, date: Timestamp) -> String
             run_for(date)
         );
     }
-    let remedy = match status_in_sequence(state, run, date).unwrap_or(DateStatus::Missing) {
+    let remedy = match status_in_sequence(state, run, params_key(state, run), date)
+        .unwrap_or(DateStatus::Missing)
+    {
         DateStatus::Unfinished(_) | DateStatus::Succeeded => None,
         DateStatus::Missing
             if state.tables.outcomes().get(&(run.job, date)).is_none()

@@ -2,22 +2,17 @@
 
 use berth_types::command::ControlInput;
 use berth_types::id::JobHandle;
-use berth_types::job_spec::{Calendar, Control};
+use berth_types::job_spec::template::Variable;
+use berth_types::job_spec::{AwaitedRun, Calendar, Control};
 use berth_types::model::Step;
 use berth_types::reason::{EndReason, REASON_TEXT_MAX};
-use berth_types::time::date_math::DateExpression;
 use berth_types::time::{DayOrTime, Millis, Timestamp};
 
-use crate::hooks::ScheduledDates;
-use crate::runs::admission::past::is_regular;
+use crate::hooks::{LimitedCalendar, Timetable};
 use crate::runs::assignment::DateFormatter;
 use crate::runs::outcomes::{DateStatus, date_sources, is_current, window_of};
 use crate::runs::templates::check_runnable;
 use crate::{State, hooks};
-
-const HOUR: u64 = 3_600_000;
-/// Every time zone's offset is a multiple of this.
-const OFFSET_STEP: usize = 900_000;
 
 /// Replaces the date that a `wait_for_run` task gives with a logical date of its job, and leaves other inputs as they are.
 /// Returns `None` if the job's schedule cannot be evaluated now.
@@ -48,24 +43,27 @@ pub(super) fn resolve(
         return fail(&rejection.to_string());
     }
     let run = state.run(step.run);
-    let (DayOrTime::Day(start) | DayOrTime::Time(start)) = given;
-    let date = match date_sources(state, job).first() {
-        None if !is_regular(&start) || (run.ad_hoc && awaited.date.is_none()) => {
+    let timetable = Timetable::of(state, job);
+    let mut calendar = LimitedCalendar::for_run(calendar);
+    if !timetable.is_supported(&mut calendar) {
+        return None;
+    }
+
+    let span = timetable.span(given, format_date);
+    let date = if date_sources(state, job).is_empty() {
+        if run.ad_hoc && matches!(given, DayOrTime::Time(_)) && follows_own_date(awaited) {
             return fail("it has no scheduled times, and this run has no date; set `date`, or use `--as-of`");
         }
-        None => start,
-        Some(source) => {
-            let zone = &state.spec(state.job(*source).spec).schedule.as_ref()?.when.timezone;
-            let until = match given {
-                DayOrTime::Day(_) => end_of_day(start, zone, format_date),
-                DayOrTime::Time(_) => start + Millis(1),
-            };
-            match ScheduledDates::of(state, job, calendar)?.last_before(until) {
-                Some(date) => date,
-                None => return fail(&format!("no scheduled time was found before {}", until.rfc3339())),
-            }
+        let start = *span.start();
+        timetable.times(&mut calendar, span, 1).pop().unwrap_or(start)
+    } else {
+        let until = *span.end() + Millis(1);
+        match timetable.last_before(&mut calendar, until) {
+            Some(date) => date,
+            None => return fail(&format!("no scheduled time was found before {}", until.rfc3339())),
         }
     };
+
     if job == run.job && date == run.logical_date {
         return fail("a run cannot wait for its own date");
     }
@@ -78,15 +76,13 @@ pub(super) fn resolve(
     Some(ControlInput::Date(date))
 }
 
-/// Returns when the day that starts at `start` in UTC is over in a time zone.
-fn end_of_day(start: Timestamp, zone: &str, format_date: DateFormatter) -> Timestamp {
-    let format = DateExpression::parse("run.date:%F").and_then(Result::ok).expect("the format is valid");
-    let day = format.render_utc(start);
-    // Offsets range from -12 to +14 hours.
-    let times =
-        Vec::from_iter((start.0 + 10 * HOUR..start.0 + 36 * HOUR).step_by(OFFSET_STEP).map(Timestamp));
-    let within = times.partition_point(|time| format_date(zone, *time, &format) <= day);
-    times.get(within).copied().unwrap_or(start + Millis(36 * HOUR))
+/// Returns true if the awaited time is the waiting run's logical date, or an offset from it.
+fn follows_own_date(awaited: &AwaitedRun) -> bool {
+    let keeps_time = |variable: &Variable| {
+        matches!(variable, Variable::RunLogicalDate)
+            || matches!(variable, Variable::Date(date) if date.is_offset())
+    };
+    awaited.date.as_ref().is_none_or(|date| date.variables().any(keeps_time))
 }
 
 /// Explains why a job has not succeeded for a date yet.

@@ -15,6 +15,7 @@ use super::versions::delete_versions;
 use super::{enable_job, replace_spec};
 use crate::hooks;
 use crate::runs::admission::admit::{ALL_DATES, wake_job};
+use crate::runs::outcomes::record::delete_other_outcomes;
 use crate::runs::records::update_schedule;
 use crate::runs::specs::release_spec;
 use crate::runs::tables;
@@ -201,6 +202,7 @@ fn delete_outcomes(cx: &mut Change<'_>, handle: JobHandle) {
     for is_old in [false, true] {
         cx.state.index.runs.outcomes_of_job.remove(&(handle, is_old));
     }
+    delete_other_outcomes(cx, handle);
 }
 
 /// Removes the record of a deleted job once nothing references it.

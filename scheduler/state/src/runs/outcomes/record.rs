@@ -1,11 +1,11 @@
 //! Maintains the outcome of each logical date of a job, within a bound per job.
 
 use berth_types::id::{JobHandle, RunHandle};
-use berth_types::model::{Job, Outcome, OutcomeKind, Run, RunState};
+use berth_types::model::{Job, Outcome, OutcomeKind, ParamsKey, Run, RunCause, RunState};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
-use super::{DateStatus, is_variant, succeeded_tasks};
+use super::{DateStatus, is_ad_hoc, is_variant, outcome_for, params_key, status_of, succeeded_tasks};
 use crate::runs::admission::admit::wake_successors;
 use crate::runs::control::lifecycle::wake_date_waiter;
 use crate::runs::run::params::params_for_joins;
@@ -16,13 +16,14 @@ use crate::{hooks, store};
 /// Number of outcomes that a job retains even if its tenant has used up its share of memory.
 const OUTCOMES_MIN: usize = 2;
 
-/// Makes a run the outcome of its logical date. An ad hoc date is recorded only if other jobs depend on it.
+/// Makes a run the outcome of its logical date. An ad hoc date is recorded only if it links runs of several jobs.
 pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succeeded: bool) {
     let run = cx.state.run(handle);
     let counts = if run.ad_hoc {
-        cx.state.downstream_of(run.job).next().is_some()
+        matches!(run.cause, RunCause::After(_)) || cx.state.downstream_of(run.job).next().is_some()
     } else {
-        !is_variant(cx.state, run)
+        // A run that stood for its date still does after a retry with a version that has other defaults.
+        !is_variant(cx.state, run) || is_outcome(cx, handle)
     };
     if counts {
         let succeeded_tasks = match run.state {
@@ -35,6 +36,8 @@ pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succee
         let job = run.job;
         let logical_date = run.logical_date;
         let Run { outdated: stale, no_downstream, .. } = *run;
+        let key = params_key(cx.state, run);
+        let ad_hoc = is_ad_hoc(cx.state, run);
         let params = if succeeded || succeeded_tasks.is_some() { params_for_joins(cx, handle) } else { None };
         let outcome = Outcome {
             succeeded,
@@ -42,6 +45,8 @@ pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succee
             params,
             stale,
             no_downstream,
+            params_key: key,
+            ad_hoc,
             ..Outcome::new(OutcomeKind::Run(id))
         };
         record_outcome(cx, job, logical_date, outcome);
@@ -49,19 +54,24 @@ pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succee
     }
 }
 
-/// Records a run that has to wait, unless its logical date already has another run.
+/// Records a run that has to wait, unless its logical date already has another run with the same parameters.
 pub(in crate::runs) fn record_waiting_run(cx: &mut Change<'_>, handle: RunHandle) {
     let run = cx.state.run(handle);
-    if cx.state.date_status(run.job, run.logical_date) == DateStatus::Missing {
+    let outcome = outcome_for(cx.state, run.job, run.logical_date, params_key(cx.state, run));
+    if status_of(cx.state, outcome) == DateStatus::Missing {
         record_run(cx, handle, false);
     }
 }
 
-/// Returns true if the run is the outcome of its logical date.
+/// Returns true if the run is an outcome of its logical date.
 pub(in crate::runs) fn is_outcome(cx: &Change<'_>, handle: RunHandle) -> bool {
     let run = cx.state.run(handle);
-    let outcome = cx.state.tables.outcomes().get(&(run.job, run.logical_date));
-    outcome.is_some_and(|outcome| outcome.kind == OutcomeKind::Run(run.id))
+    let date = (run.job, run.logical_date);
+    let Some(latest) = cx.state.tables.outcomes().get(&date) else { return false };
+
+    let is_own = |outcome: &Outcome| outcome.kind == OutcomeKind::Run(run.id);
+    is_own(latest)
+        || cx.state.tables.other_outcomes().get(&(date, params_key(cx.state, run))).is_some_and(is_own)
 }
 
 /// Records that `count` consecutive scheduled times, ending at `logical_date`, were skipped, and skips the
@@ -73,8 +83,19 @@ pub(crate) fn record_skip(
     reason: SkipReason,
     count: u32,
 ) {
-    let kind = OutcomeKind::Skipped(reason);
-    record_outcome(cx, job, logical_date, Outcome { count, ..Outcome::new(kind) });
+    let outcome = Outcome { count, ..Outcome::new(OutcomeKind::Skipped(reason)) };
+    record_skipped_outcome(cx, job, logical_date, outcome);
+}
+
+/// Like `record_skip`, for a caller that builds the outcome.
+pub(crate) fn record_skipped_outcome(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    logical_date: Timestamp,
+    outcome: Outcome,
+) {
+    let kind = outcome.kind;
+    record_outcome(cx, job, logical_date, outcome);
     hooks::arm_missed_run_deadline(cx, job, logical_date, kind);
     hooks::skip_downstream_jobs_later(cx, job, logical_date);
 }
@@ -86,9 +107,17 @@ pub(crate) fn record_skip(
 fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, outcome: Outcome) {
     let Job { tenant, evicted_until, .. } = *cx.state.job(job);
     wake_successors(cx, job, logical_date);
-    if tables::outcomes::insert(cx.state, (job, logical_date), outcome).is_some() {
+
+    let Outcome { kind, params_key: key, .. } = outcome;
+    remove_other_outcome(cx, job, logical_date, key);
+    if let Some(replaced) = tables::outcomes::insert(cx.state, (job, logical_date), outcome) {
+        let is_other_run = replaced.kind != kind && matches!(replaced.kind, OutcomeKind::Run(_));
+        if is_other_run && replaced.params_key != key {
+            keep_other_outcome(cx, job, logical_date, replaced);
+        }
         return;
     }
+
     let is_old = Some(logical_date) <= evicted_until;
     let count = cx.state.index.runs.outcomes_of_job.entry((job, is_old)).or_default();
     *count += 1;
@@ -111,5 +140,48 @@ fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, 
         if oldest == logical_date {
             record_outcome(cx, job, logical_date, evicted);
         }
+    }
+}
+
+/// Keeps an outcome that is no longer the latest of its date. If the job has too many, evicts one of its oldest other date.
+fn keep_other_outcome(cx: &mut Change<'_>, job: JobHandle, date: Timestamp, outcome: Outcome) {
+    let key = ((job, date), outcome.params_key);
+    tables::other_outcomes::insert(cx.state, key, outcome);
+    let count = cx.state.index.runs.other_outcomes_of_job.entry(job).or_default();
+    *count += 1;
+    let count = *count;
+    let tenant = cx.state.job(job).tenant;
+    if count <= cx.state.limits.outcomes_per_upstream_job && store::has_memory(cx.state, tenant) {
+        return;
+    }
+
+    let earlier = first_other_outcome(cx, job, Timestamp(0)).filter(|(oldest, _)| *oldest < date);
+    let evicted = earlier.or_else(|| first_other_outcome(cx, job, date + Millis(1)));
+    let (evicted_date, evicted_key) = evicted.unwrap_or((date, key.1));
+    remove_other_outcome(cx, job, evicted_date, evicted_key);
+}
+
+fn first_other_outcome(cx: &Change<'_>, job: JobHandle, from: Timestamp) -> Option<(Timestamp, ParamsKey)> {
+    let keys = ((job, from), ParamsKey::DEFAULTS)..=((job, Timestamp::MAX), ParamsKey::MAX);
+    cx.state.tables.other_outcomes().range(keys).next().map(|(&((_, date), key), _)| (date, key))
+}
+
+fn remove_other_outcome(cx: &mut Change<'_>, job: JobHandle, date: Timestamp, key: ParamsKey) {
+    let Some(&count) = cx.state.index.runs.other_outcomes_of_job.get(&job) else { return };
+    if tables::other_outcomes::remove(cx.state, &((job, date), key)).is_none() {
+        return;
+    }
+
+    if count == 1 {
+        cx.state.index.runs.other_outcomes_of_job.remove(&job);
+    } else {
+        cx.state.index.runs.other_outcomes_of_job.insert(job, count - 1);
+    }
+}
+
+pub(in crate::runs) fn delete_other_outcomes(cx: &mut Change<'_>, job: JobHandle) {
+    while let Some((date, key)) = first_other_outcome(cx, job, Timestamp(0)) {
+        cx.spend_saturating(1);
+        remove_other_outcome(cx, job, date, key);
     }
 }

@@ -5,65 +5,36 @@ use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::job_spec;
-use berth_types::job_spec::{Count, EVENTS_PARAM, Values};
-use berth_types::model::{DownstreamRequest, OutcomeKind, Run, Step};
+use berth_types::job_spec::{Count, EVENTS_PARAM, UpstreamJobs, Values};
+use berth_types::model::{DownstreamRequest, Run, Step};
 use berth_types::reason::{EndReason, REASON_TEXT_MAX};
-use berth_types::time::Timestamp;
 
 use crate::State;
+use crate::runs::outcomes::join::{inherit, values_of};
+use crate::runs::outcomes::outcome_for;
 use crate::store::Change;
 
 /// Copying or parsing this many bytes of a value costs about as much as reading one record.
 const BYTES_PER_READ: usize = 32;
 
-/// The values that a run inherits from its upstream runs.
-#[derive(Debug, Default)]
-pub(crate) struct JoinedParams {
-    pub(crate) values: Values,
-    /// Two upstream runs have different values for a parameter. `values` has that of the first job in `after`.
-    pub(crate) has_conflict: bool,
-}
-
 /// Returns the values that upstream runs were given for the parameters that the requested job also declares.
-/// Returns `None` if they were lost, because the upstream run was compacted while the request was queued.
+/// Returns `None` if they were lost, because a run was compacted or an outcome evicted while the request was queued.
 pub(crate) fn inherited_params(cx: &mut Change<'_>, request: &DownstreamRequest) -> Option<Values> {
     let upstream = cx.state.tables.runs().get(request.upstream).filter(|run| !run.compacting);
     if request.inherits_params && upstream.is_none() {
         return None;
     }
-    Some(joined_params(cx, request.job, request.upstream, request.logical_date).values)
-}
 
-/// Returns the parameters of the run of `job` that the run `upstream` triggers for a logical date.
-pub(crate) fn joined_params(
-    cx: &mut Change<'_>,
-    job: JobHandle,
-    upstream: RunHandle,
-    date: Timestamp,
-) -> JoinedParams {
     let state = &*cx.state;
-    let record = state.job(job);
-    let spec = state.spec(record.spec);
-    let Some(after) = spec.after.as_ref().filter(|_| !spec.params.is_empty()) else {
-        return JoinedParams::default();
-    };
-    let upstream = state.tables.runs().get(upstream).filter(|run| !run.compacting);
-    let sources: Vec<&Values> = if after.joins_by_date() {
-        // The values must not depend on which upstream job finished last.
-        let jobs = after.jobs.iter().filter_map(|name| state.job_named(record.tenant, name));
-        let params_of = |job| match upstream {
-            Some(run) if run.job == job => run.params.as_deref(),
-            _ => params_of_date(state, job, date),
-        };
-        jobs.filter_map(params_of).collect()
-    } else {
-        upstream.and_then(|run| run.params.as_deref()).into_iter().collect()
-    };
-    let inherited = || sources.iter().rev().flat_map(|values| inheritable(state, values, job));
-    let values = to_values(inherited());
-    let has_conflict = inherited().any(|(name, value)| values[name] != *value);
-    cx.spend_on_reads(sources.len() * spec.params.len() + bytes_of(&values) / BYTES_PER_READ);
-    JoinedParams { values, has_conflict }
+    let mut values = Values::new();
+    inherit(state, request.job, upstream.and_then(|run| run.params.as_deref()), &mut values);
+    for &(partner, key) in &request.partners {
+        let outcome = outcome_for(state, partner, request.logical_date, key)?;
+        inherit(state, request.job, values_of(state, partner, outcome), &mut values);
+    }
+
+    cx.spend_on_reads((1 + request.partners.len()) * values.len() + value_reads(Some(&values)));
+    Some(values)
 }
 
 /// Computes [`berth_types::model::Outcome::params`] for a finished run.
@@ -75,7 +46,7 @@ pub(in crate::runs) fn params_for_joins(cx: &mut Change<'_>, handle: RunHandle) 
     let joins = state.downstream_of(run.job).filter(|job| {
         let spec = state.spec(state.job(*job).spec);
         reads += spec.params.len();
-        spec.after.as_ref().is_some_and(|after| after.jobs.len() > 1 && after.joins_by_date())
+        spec.after.as_ref().is_some_and(UpstreamJobs::joins_by_date)
     });
     let values = to_values(joins.flat_map(|job| inheritable(state, own, job)));
     cx.spend_on_reads(reads + bytes_of(&values) / BYTES_PER_READ);
@@ -93,10 +64,9 @@ pub(crate) fn inheritable<'a>(
     params.filter_map(|param| values.get_key_value(&param.name))
 }
 
-fn params_of_date(state: &State, job: JobHandle, date: Timestamp) -> Option<&Values> {
-    let outcome = state.tables.outcomes().get(&(job, date))?;
-    let OutcomeKind::Run(id) = outcome.kind else { return None };
-    state.run_with_id(id).map_or(&outcome.params, |run| &state.run(run).params).as_deref()
+/// Returns the cost in reads of copying, comparing or hashing these values.
+pub(in crate::runs) fn value_reads(values: Option<&Values>) -> usize {
+    values.map_or(0, bytes_of) / BYTES_PER_READ
 }
 
 /// Fails a step if its run has inherited a value that its own job does not accept. There was no request to reject.

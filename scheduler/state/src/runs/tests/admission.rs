@@ -1,8 +1,10 @@
 //! Tests of admission: concurrency limits, pauses and dependencies hold for every cause, at the moment a run starts.
 
 mod backfills;
+mod days;
 mod facts;
 mod fine_dependencies;
+mod joins;
 mod model;
 
 use berth_types::command::reply::Reply;
@@ -98,10 +100,28 @@ impl Jobs {
     }
 
     fn start(&mut self, job: &str, date: Option<u64>, force: bool) -> RunHandle {
+        self.start_with(job, date, force, &[])
+    }
+
+    fn start_with(
+        &mut self,
+        job: &str,
+        date: Option<u64>,
+        force: bool,
+        params: &[(&str, &str)],
+    ) -> RunHandle {
+        let params = params.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
         let start = Some(RequestId(self.cluster.index.into()));
         let as_of = date.map(|date| Timestamp(date * MINUTE));
-        let request =
-            Submit { tenant: "default".into(), job: job.into(), start, as_of, force, ..Submit::default() };
+        let request = Submit {
+            tenant: "default".into(),
+            job: job.into(),
+            start,
+            as_of,
+            force,
+            params,
+            ..Submit::default()
+        };
         let Reply::Submitted { run: Some(id), .. } = self.execute(Command::Submit(request)) else { panic!() };
         self.cluster.state.run_with_id(id).unwrap()
     }

@@ -60,7 +60,7 @@ impl Memory for Outcome {
         let tasks = self.succeeded_tasks.as_deref();
         let values = self.params.iter().flat_map(|values| values.iter());
         let params: u64 = values.map(|(name, value)| 256 + (name.len() + value.len()) as u64).sum();
-        96 + params
+        112 + params
             + tasks.map_or(0, |tasks| 48 + tasks.iter().map(|name| 32 + name.len() as u64).sum::<u64>())
     }
 }

@@ -85,9 +85,15 @@ export const JOB_ACTIONS = {
   ],
 };
 
-function backfill(job, { from, until, ...rest }) {
-  return request("POST", target(job, "backfills"), { from_ms: Date.parse(from), until_ms: Date.parse(until), ...rest });
-}
+const backfill = (job, values) => request("POST", target(job, "backfills"), values);
+
+/** The server resolves these dates, because the browser's time zone need not be the job's. */
+const DATE_FIELD = {
+  required: true,
+  pattern: String.raw`\d{4}-\d\d-\d\d([T ]\d\d:\d\d.*)?|\d+d`,
+  placeholder: "YYYY-MM-DD or YYYY-MM-DD HH:MM",
+  hint: "Inclusive, in the job's time zone",
+};
 
 /** @param {Props<{ job: Schemas["JobView"] }>} props */
 export function Backfill({ job }) {
@@ -117,9 +123,9 @@ function BackfillFields({ job }) {
   };
   const range = dates?.length > 0 && `, from ${timestamp(dates[0])} to ${timestamp(dates.at(-1))}`;
   return html`
-    <div class="columns" onChange=${preview}>
-      <${Field} label="From" name="from" type="datetime-local" required />
-      <${Field} label="Until" name="until" type="datetime-local" required />
+    <div class="columns" onInput=${preview}>
+      <${Field} label="From" name="from" ...${DATE_FIELD} />
+      <${Field} label="Until" name="until" ...${DATE_FIELD} />
       <${Field} label="Scheduled times" name="mode">
         <option value="missing">without a run</option>
         <option value="failed">without a successful run</option>

@@ -6,10 +6,10 @@ use super::*;
 use crate::runs::outcomes::window_of;
 use crate::testing::parse_job;
 
-const TASK: &str = "tasks: [{ name: t, fake: {} }]";
+pub(super) const TASK: &str = "tasks: [{ name: t, fake: {} }]";
 const EVERY_MINUTE: &str = "schedule: { every: 1m }";
 
-fn parsed(name: &str, fields: &[&str]) -> JobSpec {
+pub(super) fn parsed(name: &str, fields: &[&str]) -> JobSpec {
     parse_job(name, &fields.join("\n"))
 }
 
@@ -18,20 +18,11 @@ impl Jobs {
         self.runs(job).into_iter().rfind(|run| self.date_of(*run) == date).unwrap()
     }
 
-    fn start_for(&mut self, job: &str, customer: &str, date: u64) -> RunHandle {
-        let request = Submit {
-            tenant: "default".into(),
-            job: job.into(),
-            start: Some(RequestId(self.cluster.index.into())),
-            as_of: Some(Timestamp(date * MINUTE)),
-            params: [("customer".to_owned(), customer.to_owned())].into(),
-            ..Submit::default()
-        };
-        let Reply::Submitted { run: Some(id), .. } = self.execute(Command::Submit(request)) else { panic!() };
-        self.cluster.state.run_with_id(id).unwrap()
+    pub(super) fn start_for(&mut self, job: &str, customer: &str, date: u64) -> RunHandle {
+        self.start_with(job, Some(date), false, &[("customer", customer)])
     }
 
-    fn customers(&self, job: &str) -> Vec<&str> {
+    pub(super) fn customers(&self, job: &str) -> Vec<&str> {
         let runs = self.cluster.state.index().running_runs_of(self.handle(job));
         let mut names = Vec::from_iter(
             runs.map(|run| self.cluster.state.run(run).params.as_ref().unwrap()["customer"].as_str()),
@@ -108,7 +99,7 @@ fn a_window_is_materialized_only_if_its_writer_succeeded() {
         (false, "{ name: t, OUTPUT, fake: {} }, { name: other, if: 'false', fake: {} }", true),
         (false, "{ name: t, OUTPUT, allow_failure: true, fake: {} }", false),
         (true, "{ name: t, allow_failure: true, fake: {} }", false),
-        (true, "{ name: t, fake: {} }, { name: other, if: 'false', fake: {} }", true),
+        (true, "{ name: t, fake: {} }", true),
     ] {
         let list = format!("tasks: [{}]", tasks.replace("OUTPUT", OUTPUT));
         let mut jobs = Jobs::new([parsed("load", &[EVERY_MINUTE, if on_job { OUTPUT } else { "" }, &list])]);
@@ -118,6 +109,25 @@ fn a_window_is_materialized_only_if_its_writer_succeeded() {
         assert_eq!(jobs.cluster.result_of(run), Some(OK));
         let window = window_of(&jobs.cluster.state, jobs.handle("load"), Timestamp(10 * MINUTE)).unwrap();
         assert_eq!(crate::lineage::is_fresh(&jobs.cluster.state, window), is_fresh, "{tasks}");
+    }
+}
+
+#[test]
+fn a_job_must_name_its_writer_if_a_task_can_be_left_out() {
+    const OUTPUT: &str = "outputs: 'table://t/${window:%Y%m%d}'";
+    let error = |write: &str| {
+        let tasks =
+            format!("tasks: [{{ name: check, fake: {{}} }}, {{ name: write, after: [check], {write} }}]");
+        let text = format!("apiVersion: berth/v1\nkind: Job\nname: load\n{OUTPUT}\n{tasks}\n");
+        berth_spec::parse(text.as_bytes(), "load").err().map(|report| report.render(false))
+    };
+
+    assert_eq!(error("fake: {}"), None);
+    for field in
+        ["if: 'false'", "skip_exit_codes: 99", "allow_failure: true", "for_each: '${tasks.check.outputs.k}'"]
+    {
+        assert!(error(&format!("{field}, fake: {{}}")).unwrap().contains("cannot tell whether"), "{field}");
+        assert_eq!(error(&format!("{field}, {OUTPUT}, fake: {{}}")), None);
     }
 }
 

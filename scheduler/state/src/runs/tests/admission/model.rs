@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use berth_types::command::{Fire, RepairRequest, WindowSelector};
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{Data, EVENTS_PARAM, Output, Uri};
+use berth_types::job_spec::{Data, EVENTS_PARAM, Output, Param, Pattern, Uri};
 use berth_types::model::{Run, TenantScope};
 use berth_types::time::business::{BusinessCalendar, BusinessDays, Roll};
 use berth_types::time::window::Size;
@@ -37,8 +37,34 @@ const GROUPED_TASKS: &str = "tasks:
 const OVERLAPS: [Overlap; 5] =
     [Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther];
 
+/// The parts of `other` that [`Action::Redefine`] changes.
+#[derive(Debug, Clone, Copy)]
+struct Definition {
+    minutes: u64,
+    zone: &'static str,
+    /// The default of the parameter `region`.
+    region: &'static str,
+}
+
+impl Definition {
+    const FIRST: Definition = Definition { minutes: 2, zone: "", region: "eu" };
+
+    fn apply_to(self, spec: JobSpec) -> JobSpec {
+        let region = Param {
+            name: "region".into(),
+            default: Some(Template::literal(self.region)),
+            ..Param::default()
+        };
+        with_schedule(JobSpec { params: vec![region], ..spec }, |schedule| {
+            schedule.when.patterns = vec![Pattern::Every(Millis(self.minutes * MINUTE))];
+            schedule.when.timezone = self.zone.into();
+        })
+    }
+}
+
 #[derive(Debug, Clone)]
 enum Action {
+    Redefine(Definition),
     /// Lets time pass. More than one minute is an outage.
     Wait(u64),
     Edit {
@@ -114,13 +140,17 @@ fn action() -> impl Strategy<Value = Action> {
             .prop_map(|(run, succeeds, failures)| Action::Finish { run, succeeds, failures }),
         1 => any::<bool>().prop_map(Action::Holiday),
         1 => Just(Action::ChangeLeader),
+        2 => (1u64..4, 0usize..3, 0usize..2).prop_map(|(minutes, zone, region)| {
+            let zone = ["", "Asia/Tokyo", "America/New_York"][zone];
+            Action::Redefine(Definition { minutes, zone, region: ["eu", "us"][region] })
+        }),
     ]
 }
 
 fn spec(name: &str, overlap: Overlap) -> JobSpec {
     let mut spec = match name {
         "part" => scheduled(name, 1, overlap),
-        "other" => scheduled(name, 2, overlap),
+        "other" => Definition::FIRST.apply_to(scheduled(name, 2, overlap)),
         "both" => after(job(name), &["part", "other.t"], JoinPolicy::SameRun),
         "report" => report(overlap),
         "ledger" => {
@@ -175,6 +205,15 @@ struct Model {
     is_holiday: bool,
     /// The minutes that passed while today was a holiday.
     closed: BTreeSet<u64>,
+    /// The edits of `other` with their times, oldest first.
+    definitions: Vec<(Timestamp, Definition)>,
+}
+
+impl Model {
+    fn definition_at(&self, time: Timestamp) -> Definition {
+        let last = self.definitions.iter().rfind(|(since, _)| *since <= time);
+        last.map_or(Definition::FIRST, |(_, definition)| *definition)
+    }
 }
 
 /// Returns the previous logical date for which a run of `ledger` was requested, if `run` depends on it.
@@ -220,6 +259,13 @@ impl Checker {
                     );
                 }
             }
+            // Beyond this, the job no longer retains every schedule.
+            Action::Redefine(_) if self.model.definitions.len() >= 10 => {}
+            Action::Redefine(definition) => {
+                let current = self.jobs.cluster.state.spec_of(self.jobs.handle("other"));
+                self.jobs.apply(definition.apply_to(current));
+                self.model.definitions.push((self.jobs.cluster.now, definition));
+            }
             Action::Holiday(is_holiday) => {
                 self.model.is_holiday = is_holiday;
                 // Removing the holiday makes its times subject to the catch-up policy.
@@ -230,6 +276,9 @@ impl Checker {
                 let mut spec = JobSpec { concurrency_limit: limit, ..spec(JOBS[job], OVERLAPS[overlap]) };
                 if let Some(schedule) = spec.schedule.as_mut().filter(|_| catch_up) {
                     schedule.catch_up.missed = Missed::All;
+                }
+                if JOBS[job] == "other" {
+                    spec = self.model.definition_at(Timestamp::MAX).apply_to(spec);
                 }
                 self.model.limits.insert(JOBS[job], limit.unwrap_or(u32::MAX));
                 self.jobs.apply(spec);
@@ -244,7 +293,10 @@ impl Checker {
                 self.jobs.pause(JOBS[job], paused);
             }
             Action::Start { job, age, force } => {
-                let run = self.jobs.start(JOBS[job], age.map(|age| minute - age), force);
+                // Spelling out a default makes no difference, even if the default changes later.
+                let region = ("region", self.model.definition_at(Timestamp::MAX).region);
+                let params = Vec::from_iter((JOBS[job] == "other").then_some(region));
+                let run = self.jobs.start_with(JOBS[job], age.map(|age| minute - age), force, &params);
                 self.model.forced.extend(force.then_some(run));
                 self.model.requested_while_paused.insert(run);
             }
@@ -313,6 +365,27 @@ impl Checker {
         self.jobs.cluster.start_control_tasks();
         self.jobs.cluster.fire_all();
         self.judge_starts();
+    }
+
+    /// Checks that each time of `other` follows the definition that was in force, and that no edit has undone a success.
+    fn judge_dates(&self) {
+        let state = &self.jobs.cluster.state;
+        let now = self.jobs.cluster.now.0 / MINUTE;
+        let is_scheduled = |minute: &u64| {
+            minute.is_multiple_of(self.model.definition_at(Timestamp(minute * MINUTE)).minutes)
+        };
+        let expected = Vec::from_iter((START - 10..=now + 10).filter(is_scheduled));
+        for name in ["other", "both"] {
+            assert_eq!(self.jobs.scheduled_minutes(name, START - 10, now + 10), expected, "{name}");
+        }
+
+        for run in self.jobs.runs("other").into_iter().map(|run| state.run(run)).filter(|run| !run.ad_hoc) {
+            let zone = run.timezone.as_deref().map_or("", String::as_str);
+            assert_eq!(zone, self.model.definition_at(run.logical_date).zone, "{run:?}");
+            if self.model.succeeded.contains_key(&("other", run.logical_date)) {
+                assert_eq!(state.date_status(run.job, run.logical_date), DateStatus::Succeeded, "{run:?}");
+            }
+        }
     }
 
     fn run_tasks(&mut self, run: RunHandle, succeeds: bool, failures: Option<[[bool; 2]; 3]>) {
@@ -424,5 +497,6 @@ proptest! {
         checker.perform(&Action::Resize(2));
         actions.iter().for_each(|action| checker.perform(action));
         checker.finish();
+        checker.judge_dates();
     }
 }

@@ -1,0 +1,139 @@
+//! Chooses the logical date of a manual run, and explains what the run does not count for.
+
+use berth_calendar::{ScheduleCache, format_date};
+use berth_proto::v1::ErrorCode;
+use berth_state::State;
+use berth_state::forecast::simulate;
+use berth_state::timetable::{Error, RunDate, Timetable};
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::command::{Command, Submit};
+use berth_types::id::JobHandle;
+use berth_types::model::ParamsKey;
+use berth_types::time::{RequestedDate, Timestamp};
+use tonic::Status;
+
+use crate::api::lineage::rejection_status;
+use crate::api::{error_status, find_tenant, invalid};
+
+/// Returns the logical date that `text` means for a submission, with notes for the caller.
+pub(super) fn resolve(
+    state: &State,
+    submit: &Submit,
+    text: &str,
+    now: Timestamp,
+) -> Result<(Timestamp, Vec<String>), Status> {
+    let requested = RequestedDate::parse(text).ok_or_else(|| invalid("as_of", RequestedDate::EXPECTED))?;
+
+    // The submission may bring the job's schedule, or change it.
+    let mut state = state.clone();
+    if submit.spec.is_some() {
+        let register = Command::Submit(Submit { start: None, ..submit.clone() });
+        if let Reply::Rejected(rejection) = simulate(&mut state, register, now).reply {
+            return Err(rejection_status(rejection));
+        }
+    }
+    let Some(job) = state.job_named(find_tenant(&state, &submit.tenant)?, &submit.job) else {
+        return Err(rejection_status(Rejection::UnknownJob {
+            tenant: submit.tenant.clone(),
+            job: submit.job.clone(),
+        }));
+    };
+
+    let name = format!("{}/{}", submit.tenant, submit.job);
+    let timetable = Timetable::of(&state, job);
+    let date = timetable.run_date(&mut ScheduleCache::default(), requested, now, format_date).map_err(|error| {
+        let remedy = match error {
+            Error::SeveralTimes { .. } => {
+                format!("; name one of them, or run all with `berth job backfill {name} --from {text} --until {text}`")
+            }
+            Error::Unevaluable => String::new(),
+        };
+        error_status(ErrorCode::Invalid, format!("cannot run {name} for {text}: {error}{remedy}"))
+    })?;
+
+    let (RunDate::Scheduled(time) | RunDate::Midnight(time) | RunDate::Unscheduled { time, .. }) = date;
+    let shown = time.rfc3339();
+    let mut notes = Vec::new();
+    match date {
+        RunDate::Midnight(_) => notes.push(format!(
+            "{name} has no scheduled time on that day, so the run is for midnight in the job's time zone, {shown}"
+        )),
+        RunDate::Unscheduled { next: Some(next), .. } => notes.push(format!(
+            "{shown} is not a scheduled time of {name}, so this run does not count for the next one; to run that \
+             one, use --as-of {}",
+            next.rfc3339()
+        )),
+        RunDate::Unscheduled { .. } if timetable.has_schedule() => {
+            notes.push(format!("{shown} is not a scheduled time of {name}"));
+        }
+        RunDate::Scheduled(_) | RunDate::Unscheduled { .. } => {}
+    }
+
+    let spec = state.spec(state.job(job).spec);
+    let starts_itself = spec.schedule.is_some() || spec.after.is_some();
+    if starts_itself && ParamsKey::of(spec, Some(&submit.params)) != ParamsKey::DEFAULTS {
+        let note = "a run with other parameters than the defaults does not count as the job's run for its logical \
+            date: it does not satisfy backfills or downstream jobs, and does not change the job's health";
+        notes.push(note.to_owned());
+    }
+    Ok((time, notes))
+}
+
+/// Names the downstream jobs that a run without a date leaves waiting for a failed one.
+pub(super) fn notes_for_ad_hoc_run(state: &State, job: JobHandle) -> Vec<String> {
+    if state.tables().jobs().get(job).is_none() {
+        return Vec::new();
+    }
+
+    let failures =
+        state.downstream_of(job).filter_map(|downstream| state.describe_upstream_failure(downstream, job));
+    failures.map(|failure| format!("this run does not replace an earlier one: {failure}")).collect()
+}
+
+/// Names the failed dates of upstream jobs that keep a job from running.
+pub(super) fn upstream_failures(state: &State, job: JobHandle) -> Vec<String> {
+    let record = state.job(job);
+    let names = state.spec(record.spec).after.iter().flat_map(|after| &after.jobs);
+    names
+        .filter_map(|name| state.describe_upstream_failure(job, state.job_named(record.tenant, name)?))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use berth_state::testing::Cluster;
+    use berth_types::fixtures::{test_job, test_task, timestamp};
+    use berth_types::job_spec::{JobSpec, Overlap, Pattern, Recurrence, Schedule};
+
+    use super::*;
+
+    /// Resolves a date for a job in New York that is not registered yet.
+    fn resolve_for(cron: &str, text: &str) -> Result<(Timestamp, Vec<String>), Status> {
+        let when =
+            Recurrence { timezone: "America/New_York".into(), ..Recurrence::new(Pattern::Cron(cron.into())) };
+        let schedule = Some(Schedule::new(when, Overlap::Skip));
+        let spec = Some(Arc::new(JobSpec { schedule, ..test_job("load", vec![test_task("t", &[])]) }));
+        let submit = Submit { tenant: "default".into(), job: "load".into(), spec, ..Submit::default() };
+        resolve(&Cluster::new().state, &submit, text, timestamp("2027-01-01"))
+    }
+
+    #[test]
+    fn caller_is_told_unless_the_date_is_one_scheduled_time() {
+        assert_eq!(resolve_for("0 2 * * *", "2026-12-20").unwrap(), (timestamp("2026-12-20T07"), Vec::new()));
+
+        let (time, notes) = resolve_for("0 2 1 * *", "2026-12-20").unwrap();
+        assert_eq!(time, timestamp("2026-12-20T05"));
+        assert!(notes[0].contains("midnight"), "{notes:?}");
+
+        let (_, notes) = resolve_for("0 2 * * *", "2026-12-20T02:00:00Z").unwrap();
+        assert!(notes[0].ends_with("--as-of 2026-12-20T07:00:00Z"), "{notes:?}");
+
+        let status = resolve_for("0 * * * *", "2026-12-20").unwrap_err();
+        assert!(
+            status.message().contains("backfill default/load --from 2026-12-20 --until 2026-12-20"),
+            "{status}"
+        );
+    }
+}

@@ -1,0 +1,243 @@
+//! Matches the runs of several jobs for one logical date, as a natural join on their parameters (`docs/adr/0180`).
+
+use berth_types::id::JobHandle;
+use berth_types::job_spec::{EVENTS_PARAM, JobSpec, UpstreamJobs, Values};
+use berth_types::model::{Outcome, OutcomeKind, ParamsKey, Run, RunCause};
+use berth_types::time::Timestamp;
+
+use super::{has_succeeded, is_done, outcome_for, params_key};
+use crate::State;
+use crate::runs::run::params::{inheritable, value_reads};
+
+/// Maximum number of reads for the matches of one run. Upstream jobs with different parameters multiply them.
+const JOIN_READS_MAX: usize = 100_000;
+
+/// The parameter values of a run, with the job version that has the defaults for the rest.
+#[derive(Clone, Copy)]
+struct Arguments<'a> {
+    spec: &'a JobSpec,
+    given: Option<&'a Values>,
+}
+
+impl<'a> Arguments<'a> {
+    fn of_run(state: &'a State, run: &'a Run) -> Arguments<'a> {
+        Arguments { spec: state.spec(run.spec), given: run.params.as_deref() }
+    }
+
+    fn of_outcome(state: &'a State, job: JobHandle, outcome: &'a Outcome) -> Arguments<'a> {
+        if let OutcomeKind::Run(id) = outcome.kind
+            && let Some(run) = state.run_with_id(id)
+        {
+            return Arguments::of_run(state, state.run(run));
+        }
+
+        // The defaults may have changed since, so values that only spelled them out are ignored.
+        let given = if outcome.params_key == ParamsKey::DEFAULTS { None } else { outcome.params.as_deref() };
+        Arguments { spec: state.spec(state.job(job).spec), given }
+    }
+
+    /// Returns true if each of these parameters has the same value in both runs, or its default in both.
+    fn agrees_with(self, other: Arguments<'_>, names: &[&String]) -> bool {
+        names.iter().all(|name| {
+            let (Some(own), Some(theirs)) = (self.spec.param(name), other.spec.param(name)) else {
+                return true;
+            };
+            let are_defaults = self.given.and_then(|given| own.override_in(given)).is_none()
+                && other.given.and_then(|given| theirs.override_in(given)).is_none();
+            are_defaults || own.constant_value(self.given) == theirs.constant_value(other.given)
+        })
+    }
+}
+
+/// A run of a downstream job that belongs to one outcome of each of its upstream jobs.
+#[derive(Debug, Clone)]
+pub(crate) struct Joined {
+    /// The values that the run inherits.
+    pub(crate) values: Values,
+    /// See [`berth_types::model::DownstreamRequest::partners`].
+    pub(crate) partners: Vec<(JobHandle, ParamsKey)>,
+    /// Whether every upstream job has succeeded for these values.
+    pub(crate) is_ready: bool,
+}
+
+/// A join that covers some of the upstream jobs.
+#[derive(Clone)]
+struct PartialJoin<'a> {
+    joined: Joined,
+    /// The upstream runs so far that share parameters with the downstream job.
+    members: Vec<Arguments<'a>>,
+}
+
+/// Returns the runs of `job` for which `trigger` is an input, or `None` if there are too many combinations.
+pub(crate) fn join_by_date(
+    state: &State,
+    job: JobHandle,
+    after: &UpstreamJobs,
+    trigger: &Run,
+    reads: &mut usize,
+) -> Option<Vec<Joined>> {
+    let record = state.job(job);
+    let spec: &JobSpec = state.spec(record.spec);
+    let date = trigger.logical_date;
+
+    let mut values = Values::new();
+    inherit(state, job, trigger.params.as_deref(), &mut values);
+    let joined = Joined { values, partners: Vec::new(), is_ready: true };
+    let mut joins = vec![PartialJoin { joined, members: vec![Arguments::of_run(state, trigger)] }];
+
+    for name in &after.jobs {
+        let Some(upstream) = state.job_named(record.tenant, name) else { return Some(Vec::new()) };
+        let tasks = after.tasks_of(name);
+        let latest = state.tables.outcomes().get(&(upstream, date));
+        let is_ready = |outcome: Option<&Outcome>| {
+            outcome.is_some_and(|outcome| has_succeeded(state, outcome, tasks))
+                || (tasks.is_empty() && outcome == latest && is_done(state, upstream, date))
+        };
+
+        let names = shared_params(state, spec, upstream);
+        *reads += spec.params.len();
+        if names.is_empty() || upstream == trigger.job {
+            let own = if names.is_empty() {
+                None
+            } else {
+                outcome_for(state, upstream, date, params_key(state, trigger))
+            };
+            if !is_ready(own.or(latest)) {
+                joins.iter_mut().for_each(|join| join.joined.is_ready = false);
+                // Without parameters, the remaining jobs cannot change which run this is.
+                if spec.params.is_empty() {
+                    break;
+                }
+            }
+            continue;
+        }
+
+        for mut join in std::mem::take(&mut joins) {
+            let wanted = Wanted { names: &names, given: Some(&join.joined.values), members: &join.members };
+            let outcomes = matching_outcomes(state, upstream, date, &wanted, reads);
+            for &outcome in &outcomes {
+                let member = Arguments::of_outcome(state, upstream, outcome);
+                let mut extended = join.clone();
+                inherit(state, job, member.given, &mut extended.joined.values);
+                extended.joined.partners.push((upstream, outcome.params_key));
+                extended.joined.is_ready &= is_ready(Some(outcome));
+                extended.members.push(member);
+                *reads += 1 + value_reads(Some(&extended.joined.values));
+                if *reads > JOIN_READS_MAX {
+                    return None;
+                }
+                joins.push(extended);
+            }
+            if *reads > JOIN_READS_MAX {
+                return None;
+            }
+            if outcomes.is_empty() {
+                join.joined.is_ready &= is_ready(None);
+                joins.push(join);
+            }
+        }
+    }
+
+    // Upstream runs that differ only in parameters that `job` lacks lead to the same run.
+    let mut runs: Vec<Joined> = joins.into_iter().map(|join| join.joined).collect();
+    runs.sort_by(|one, other| one.values.cmp(&other.values).then(other.is_ready.cmp(&one.is_ready)));
+    runs.dedup_by(|one, other| one.values == other.values);
+    *reads += runs.iter().map(|run| value_reads(Some(&run.values))).sum::<usize>();
+    Some(runs)
+}
+
+/// Returns the outcome of an upstream job's date that a waiting run depends on.
+pub(in crate::runs) fn input_of<'a>(
+    state: &'a State,
+    run: &Run,
+    upstream: JobHandle,
+    date: Timestamp,
+    reads: &mut usize,
+) -> Option<&'a Outcome> {
+    let latest = state.tables.outcomes().get(&(upstream, date))?;
+    let has_defaults = latest.params_key == ParamsKey::DEFAULTS;
+    if run.params.is_none() && has_defaults {
+        return Some(latest);
+    }
+
+    let own = Arguments::of_run(state, run);
+    let names = shared_params(state, own.spec, upstream);
+    if names.is_empty() {
+        return Some(latest);
+    }
+
+    let wanted = Wanted { names: &names, given: own.given, members: &[own] };
+    let matching = matching_outcomes(state, upstream, date, &wanted, reads);
+    // A user may run a job with other values on the result of an ordinary upstream run.
+    let accepts_latest = run.params.is_none() || (has_defaults && !matches!(run.cause, RunCause::After(_)));
+    matching.first().copied().or(accepts_latest.then_some(latest))
+}
+
+/// Adds to `values` those of an upstream run that `job` inherits and has no value for yet.
+pub(in crate::runs) fn inherit(state: &State, job: JobHandle, given: Option<&Values>, values: &mut Values) {
+    let Some(given) = given else { return };
+    for (name, value) in inheritable(state, given, job) {
+        values.entry(name.clone()).or_insert_with(|| value.clone());
+    }
+}
+
+/// Returns the values that the run of an outcome was given.
+pub(in crate::runs) fn values_of<'a>(
+    state: &'a State,
+    job: JobHandle,
+    outcome: &'a Outcome,
+) -> Option<&'a Values> {
+    Arguments::of_outcome(state, job, outcome).given
+}
+
+/// Returns the names of the parameters that a run of `spec` inherits from `upstream`.
+fn shared_params<'a>(state: &State, spec: &'a JobSpec, upstream: JobHandle) -> Vec<&'a String> {
+    if spec.params.is_empty() {
+        return Vec::new();
+    }
+
+    let theirs = state.spec(state.job(upstream).spec);
+    let names = spec.params.iter().map(|param| &param.name);
+    names.filter(|name| name.as_str() != EVENTS_PARAM && theirs.param(name).is_some()).collect()
+}
+
+/// What an outcome has to match.
+struct Wanted<'a> {
+    /// The parameters that are compared.
+    names: &'a [&'a String],
+    /// The values that `members` were given.
+    given: Option<&'a Values>,
+    members: &'a [Arguments<'a>],
+}
+
+/// Returns the outcomes of a date that agree with other runs, starting with the latest.
+fn matching_outcomes<'a>(
+    state: &'a State,
+    job: JobHandle,
+    date: Timestamp,
+    wanted: &Wanted<'_>,
+    reads: &mut usize,
+) -> Vec<&'a Outcome> {
+    let mut agrees = |outcome: &Outcome| {
+        let theirs = Arguments::of_outcome(state, job, outcome);
+        *reads += wanted.members.len() * (wanted.names.len() + value_reads(theirs.given));
+        wanted.members.iter().all(|member| member.agrees_with(theirs, wanted.names))
+    };
+
+    // Usually every shared parameter has a value already, which makes a scan unnecessary.
+    let is_determined =
+        wanted.given.is_some_and(|given| wanted.names.iter().all(|name| given.contains_key(*name)));
+    if is_determined {
+        let key = ParamsKey::of(state.spec(state.job(job).spec), wanted.given);
+        if let Some(outcome) = outcome_for(state, job, date, key)
+            && agrees(outcome)
+        {
+            return vec![outcome];
+        }
+    }
+
+    let Some(latest) = state.tables.outcomes().get(&(job, date)) else { return Vec::new() };
+    let keys = ((job, date), ParamsKey::DEFAULTS)..=((job, date), ParamsKey::MAX);
+    let others = state.tables.other_outcomes().range(keys).map(|(_, outcome)| outcome);
+    std::iter::once(latest).chain(others).filter(|outcome| agrees(outcome)).collect()
+}

@@ -1,0 +1,123 @@
+//! Which scheduled times a day has, with real time zones and across edits of a schedule.
+
+use berth_calendar::{ScheduleCache, format_date};
+use berth_types::fixtures::timestamp;
+use berth_types::time::RequestedDate;
+
+use super::facts::{TASK, parsed};
+use super::*;
+use crate::triggers::due::timetable::{Error, RunDate, Timetable};
+
+const NEW_YORK: &str = "America/New_York";
+
+fn apply_at(cluster: &mut Cluster, now: &str, name: &str, trigger: &str) -> JobHandle {
+    cluster.now = timestamp(now);
+    match cluster.execute(submit(parsed(name, &[trigger, TASK]), None)) {
+        Reply::Submitted { job, .. } => job,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn cron(expression: &str, zone: &str) -> String {
+    format!("schedule: {{ cron: '{expression}', timezone: {zone} }}")
+}
+
+fn run_date(cluster: &Cluster, job: JobHandle, text: &str) -> Result<RunDate, Error> {
+    let date = RequestedDate::parse(text).unwrap();
+    Timetable::of(&cluster.state, job).run_date(&mut ScheduleCache::default(), date, cluster.now, format_date)
+}
+
+impl Jobs {
+    /// Returns a job's scheduled times between two minutes, including both.
+    pub(super) fn scheduled_minutes(&self, job: &str, from: u64, until: u64) -> Vec<u64> {
+        let timetable = Timetable::of(&self.cluster.state, self.handle(job));
+        let range = Timestamp(from * MINUTE)..=Timestamp(until * MINUTE);
+        let times = timetable.requested_times(&mut SimpleCalendar, range, usize::MAX).unwrap();
+        times.iter().map(|time| time.0 / MINUTE).collect()
+    }
+}
+
+#[test]
+fn day_means_its_scheduled_time_in_the_zone_of_the_job() {
+    for (expression, zone, text, expected) in [
+        ("0 2 * * *", NEW_YORK, "2026-12-20", "2026-12-20T07"),
+        ("0 2 * * *", NEW_YORK, "2026-12-20T02:00", "2026-12-20T07"),
+        // It is still 31 December in New York.
+        ("0 2 * * *", NEW_YORK, "1d", "2026-12-30T07"),
+        // These days have 23 and 25 hours.
+        ("0 0 * * *", NEW_YORK, "2026-03-08", "2026-03-08T05"),
+        ("30 23 * * *", NEW_YORK, "2026-11-01", "2026-11-02T04:30"),
+        ("0 0 * * *", "Pacific/Kiritimati", "2026-12-20", "2026-12-19T10"),
+        ("0 0 * * *", "Asia/Kathmandu", "2026-12-20", "2026-12-19T18:15"),
+    ] {
+        let mut cluster = Cluster::new();
+        let load = apply_at(&mut cluster, "2027-01-01T02", "load", &cron(expression, zone));
+        let report = apply_at(&mut cluster, "2027-01-01T02", "report", "after: [load]");
+        for job in [load, report] {
+            assert_eq!(
+                run_date(&cluster, job, text),
+                Ok(RunDate::Scheduled(timestamp(expected))),
+                "{text} in {zone}"
+            );
+        }
+    }
+}
+
+#[test]
+fn day_follows_the_schedule_and_the_zone_that_were_in_force() {
+    let mut cluster = Cluster::new();
+    apply_at(&mut cluster, "2026-12-05T12", "load", "");
+    apply_at(&mut cluster, "2026-12-10T12", "load", &cron("0 22 * * *", NEW_YORK));
+    apply_at(&mut cluster, "2026-12-15T12", "load", &cron("0 23 * * *", NEW_YORK));
+    let job = apply_at(&mut cluster, "2026-12-20T12", "load", &cron("0 3 * * *", "Asia/Tokyo"));
+
+    for (day, expected) in [
+        ("2026-12-01", "2026-12-02T03"),
+        ("2026-12-14", "2026-12-15T03"),
+        ("2026-12-15", "2026-12-16T04"),
+        ("2026-12-22", "2026-12-21T18"),
+    ] {
+        assert_eq!(run_date(&cluster, job, day), Ok(RunDate::Scheduled(timestamp(expected))), "{day}");
+    }
+}
+
+#[test]
+fn no_number_of_edits_makes_a_finished_time_missing() {
+    let mut jobs = Jobs::new([scheduled("a", 2, Overlap::AllowAll)]);
+    jobs.backfill("a", [START - 4, START - 2, START], 1, false);
+    let mut finished = jobs.drain("a");
+
+    for edit in 1..=14 {
+        jobs.minutes(3);
+        finished.extend(jobs.drain("a"));
+        jobs.apply(scheduled("a", 2 + edit % 2, Overlap::AllowAll));
+        assert_eq!(jobs.scheduled_minutes("a", START - 4, START + 3 * edit), finished);
+    }
+}
+
+#[test]
+fn downstream_job_has_the_times_that_its_upstream_schedules_share() {
+    let both = after(job("both"), &["a", "b"], JoinPolicy::SameRun);
+    let jobs =
+        Jobs::new([scheduled("a", 4, Overlap::Skip), scheduled("b", 6, Overlap::Skip), both, job("manual")]);
+    assert_eq!(jobs.scheduled_minutes("both", 24, 48), [24, 36, 48]);
+    assert!(jobs.scheduled_minutes("manual", 24, 48).is_empty());
+}
+
+#[test]
+fn ad_hoc_dates_stay_outside_the_sequence_of_downstream_jobs() {
+    let sum = JobSpec { depends_on_past: true, ..after(job("sum"), &["between"], JoinPolicy::SameRun) };
+    let between = after(job("between"), &["up"], JoinPolicy::SameRun);
+    let mut jobs = Jobs::new([scheduled("up", 1, Overlap::AllowAll), between, sum]);
+    jobs.start("up", None, false);
+    jobs.end_next("up", BAD);
+    jobs.start("up", None, false);
+    jobs.drain("up");
+    jobs.drain("between");
+    jobs.end_next("sum", BAD);
+
+    jobs.minutes(1);
+    for name in ["up", "between", "sum"] {
+        assert_eq!(jobs.drain(name), [START + 1], "{name}");
+    }
+}

@@ -1,0 +1,148 @@
+//! Which runs of several upstream jobs belong together.
+
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+
+use super::facts::{TASK, parsed};
+use super::*;
+
+fn per_customer(name: &str, trigger: &str, default: &str) -> JobSpec {
+    parsed(name, &[trigger, &format!("params: {{ customer: {{ default: {default} }} }}"), TASK])
+}
+
+impl Jobs {
+    fn succeed_for(&mut self, job: &str, customer: &str) {
+        let run = self.start_for(job, customer, 1);
+        self.end(run, OK);
+    }
+}
+
+#[test]
+fn only_runs_with_equal_parameters_are_joined() {
+    let join = per_customer("c", "after: [a, b]", "all");
+    let mut jobs = Jobs::new([per_customer("a", "", "all"), per_customer("b", "", "all"), join]);
+    jobs.succeed_for("a", "x");
+    jobs.succeed_for("a", "y");
+    jobs.start("b", Some(1), false);
+    jobs.drain("b");
+    assert!(jobs.runs("c").is_empty());
+
+    // The outcomes outlast their runs.
+    jobs.cluster.sleep(Millis(400 * 24 * 60 * MINUTE));
+    jobs.cluster.advance_all();
+    jobs.cluster.restore();
+    jobs.succeed_for("b", "x");
+    assert_eq!(jobs.customers("c"), ["x"]);
+    jobs.succeed_for("b", "y");
+    assert_eq!(jobs.customers("c"), ["x", "y"]);
+}
+
+#[test]
+fn outcomes_for_other_parameters_are_bounded_and_deleted_with_their_job() {
+    let mut jobs = Jobs::new([per_customer("a", "", "all")]);
+    jobs.cluster.state.limits.outcomes_per_upstream_job = 2;
+    for customer in ["p", "q", "r", "s", "t"] {
+        jobs.succeed_for("a", customer);
+    }
+    assert_eq!(jobs.cluster.state.tables().other_outcomes().len(), 2);
+
+    jobs.execute(Command::DeleteJob { tenant: "default".into(), job: "a".into() });
+    assert!(jobs.cluster.state.tables().other_outcomes().iter().next().is_none());
+}
+
+#[test]
+fn run_with_the_defaults_of_its_version_settles_its_date() {
+    let spec = |default| per_customer("a", "schedule: { every: 1m }", default);
+    let mut jobs = Jobs::new([spec("old")]);
+    jobs.start_for("a", "old", 1);
+    jobs.start_for("a", "new", 2);
+    assert_eq!(jobs.drain("a"), [1, 2]);
+
+    jobs.apply(spec("new"));
+    jobs.backfill("a", 1..=2, 1, false);
+    assert_eq!(jobs.drain("a"), [2]);
+}
+
+#[test]
+fn failed_date_is_named_until_its_own_run_is_retried() {
+    let same_run = after(job("report"), &["orders", "users"], JoinPolicy::SameRun);
+    let window = after(scheduled("report", 1, Overlap::Skip), &["orders", "users"], JoinPolicy::Window);
+    for spec in [same_run, window] {
+        let mut jobs =
+            Jobs::new([scheduled("orders", 1, Overlap::Skip), scheduled("users", 1, Overlap::Skip), spec]);
+        let failure = |jobs: &Jobs, upstream: &str| {
+            jobs.cluster.state.describe_upstream_failure(jobs.handle("report"), jobs.handle(upstream))
+        };
+        jobs.minutes(1);
+        jobs.drain("orders");
+        let failed = jobs.end_next("users", BAD);
+        jobs.start("users", None, false);
+        jobs.drain("users");
+
+        let text = failure(&jobs, "users").unwrap();
+        let remedy = format!("berth run retry {}", jobs.cluster.state.run(failed).id);
+        assert!(text.contains("1970-01-01T10:01:00Z") && text.contains(&remedy), "{text}");
+        assert_eq!(failure(&jobs, "orders"), None);
+
+        jobs.retry(failed, &[]);
+        jobs.drain("users");
+        assert_eq!(jobs.running("report"), [START + 1]);
+        assert_eq!(failure(&jobs, "users"), None);
+    }
+}
+
+#[test]
+fn editing_after_keeps_the_successes_of_the_jobs_that_remain() {
+    for (edited, remaining) in
+        [(["b", "a"], &["b"][..]), (["x", "a"], &["x"][..]), (["x", "b"], &["b", "x"][..])]
+    {
+        let join = |upstream: [&str; 2]| after(job("c"), &upstream, JoinPolicy::Latest);
+        let mut jobs = Jobs::new([job("a"), job("b"), job("x"), join(["a", "b"])]);
+        jobs.start("a", None, false);
+        jobs.drain("a");
+        jobs.apply(join(edited));
+
+        for name in remaining {
+            assert!(jobs.runs("c").is_empty(), "{edited:?}");
+            jobs.start(name, None, false);
+            jobs.drain(name);
+        }
+        assert_eq!(jobs.runs("c").len(), 1, "{edited:?}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 8))]
+
+    /// `rates` has no parameters, so its run belongs to every customer.
+    #[test]
+    fn each_customer_runs_once_all_of_its_inputs_have_succeeded(
+        results in prop::collection::vec((0usize..3, 0usize..3, prop::bool::weighted(0.8)), 1..20),
+    ) {
+        const CUSTOMERS: [&str; 3] = ["p", "q", "r"];
+        let join = per_customer("c", "after: [a, rates, b]", "all");
+        let mut jobs = Jobs::new([per_customer("a", "", "all"), per_customer("b", "", "all"), job("rates"), join]);
+        let mut succeeded: BTreeSet<(&str, &str)> = BTreeSet::new();
+        let mut expected = BTreeSet::new();
+
+        for (upstream, customer, succeeds) in results {
+            let name = ["a", "b", "rates"][upstream];
+            let (run, key) = match name {
+                "rates" => (jobs.start(name, Some(1), false), (name, "")),
+                _ => (jobs.start_for(name, CUSTOMERS[customer], 1), (name, CUSTOMERS[customer])),
+            };
+            jobs.end(run, if succeeds { OK } else { BAD });
+            succeeded.remove(&key);
+            succeeded.extend(succeeds.then_some(key));
+
+            for customer in CUSTOMERS {
+                if [("a", customer), ("b", customer), ("rates", "")].iter().all(|key| succeeded.contains(key)) {
+                    expected.insert(customer);
+                }
+            }
+            assert_eq!(jobs.customers("c"), Vec::from_iter(expected.iter().copied()));
+            assert_eq!(jobs.runs("c").len(), expected.len());
+        }
+    }
+}

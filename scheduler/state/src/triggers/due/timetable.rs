@@ -1,0 +1,402 @@
+//! Maps days and times to a job's scheduled times, for manual runs, backfills, `join: window`, `wait_for_run` and
+//! `depends_on_past` (`docs/adr/0180`).
+//!
+//! Each time follows the schedule and the time zone that were in force then. A job's first schedule also covers the time
+//! before the job existed. `apply` never calls this module, because members may have different time zone data.
+
+use std::borrow::Cow;
+use std::ops::RangeInclusive;
+
+use berth_types::id::JobHandle;
+use berth_types::job_spec::{Calendar, Recurrence, ScheduleOwner};
+use berth_types::time::date_math::DateExpression;
+use berth_types::time::{DayOrTime, Millis, RequestedDate, Timestamp};
+
+use crate::runs::{DateFormatter, Timezone};
+use crate::{State, runs};
+
+/// Maximum number of calendar evaluations for one run. A command takes no further runs of a tenant once they have
+/// used this many, so that a schedule with expensive exceptions cannot stall the leader.
+pub(super) const EVALUATIONS_MAX: u64 = 150_000;
+/// Maximum number of calendar evaluations for one request of a user.
+const REQUEST_EVALUATIONS_MAX: u64 = 1_000_000;
+/// Maximum number of earlier times that are tried in search of one that all schedules share.
+const CANDIDATES_MAX: usize = 1_000;
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+/// Every time zone's offset is a multiple of this.
+const OFFSET_STEP_MS: usize = 900_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error(
+        "a schedule is invalid, or takes too long to evaluate; simplify `except`, or choose a shorter range"
+    )]
+    Unevaluable,
+    #[error("the day has several scheduled times, the first at {}", .first.rfc3339())]
+    SeveralTimes { first: Timestamp },
+}
+
+/// The logical date of a run that a user has requested.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RunDate {
+    Scheduled(Timestamp),
+    /// The start of a day that has no scheduled time.
+    Midnight(Timestamp),
+    /// An exact time that is not scheduled, and the next one that is.
+    Unscheduled {
+        time: Timestamp,
+        next: Option<Timestamp>,
+    },
+}
+
+/// The logical dates that schedules give a job: its own times, or those that all of its upstream schedules share.
+#[derive(Debug)]
+pub struct Timetable<'a> {
+    state: &'a State,
+    job: JobHandle,
+    sources: Vec<Source<'a>>,
+}
+
+/// The schedules that one job has had, oldest first.
+#[derive(Debug)]
+struct Source<'a> {
+    job: JobHandle,
+    periods: Vec<Period<'a>>,
+}
+
+/// The time from the end of the previous period up to and including `until`.
+#[derive(Debug)]
+struct Period<'a> {
+    /// `None` if the schedule is no longer retained. The dates in the job's history then stand in for its times.
+    schedule: Option<(Cow<'a, Recurrence>, ScheduleOwner<'a>)>,
+    until: Timestamp,
+}
+
+impl<'a> Timetable<'a> {
+    pub fn of(state: &'a State, job: JobHandle) -> Timetable<'a> {
+        let sources = state.scheduled_sources(job).into_iter().map(|source| Source::of(state, source));
+        Timetable { state, job, sources: sources.collect() }
+    }
+
+    /// Like [`Timetable::of`], but never follows `after`.
+    pub(super) fn of_own_schedules(state: &'a State, job: JobHandle) -> Timetable<'a> {
+        Timetable { state, job, sources: vec![Source::of(state, job)] }
+    }
+
+    /// Adds the times that only `not_before` excludes.
+    pub(super) fn without_start(mut self) -> Timetable<'a> {
+        let periods = self.sources.iter_mut().flat_map(|source| &mut source.periods);
+        for (when, _) in periods.filter_map(|period| period.schedule.as_mut()) {
+            if when.not_before.is_some() {
+                when.to_mut().not_before = None;
+            }
+        }
+        self
+    }
+
+    pub fn has_schedule(&self) -> bool {
+        !self.sources.is_empty()
+    }
+
+    /// Returns the logical date of a single run. `now` decides which day is today.
+    ///
+    /// # Errors
+    /// Fails if the date is a day with more than one scheduled time, or one whose times cannot be computed.
+    pub fn run_date(
+        &self,
+        calendar: &mut dyn Calendar,
+        date: RequestedDate,
+        now: Timestamp,
+        format_date: DateFormatter,
+    ) -> Result<RunDate, Error> {
+        let (start, end) = self.requested_span(date, now, format_date).into_inner();
+        if start == end {
+            // An exact time needs no schedule. The next time is only a hint, which is not worth a long search.
+            let ahead = start..=start + Millis(366 * DAY_MS);
+            let next = self.times(&mut LimitedCalendar::for_run(calendar), ahead, 1).pop();
+            if next == Some(start) {
+                return Ok(RunDate::Scheduled(start));
+            }
+            return Ok(RunDate::Unscheduled { time: start, next });
+        }
+
+        match self.requested_times(calendar, start..=end, 2)?[..] {
+            [] => Ok(RunDate::Midnight(start)),
+            [time] => Ok(RunDate::Scheduled(time)),
+            [first, ..] => Err(Error::SeveralTimes { first }),
+        }
+    }
+
+    /// Returns the first `max` scheduled times in a range.
+    ///
+    /// # Errors
+    /// Fails if the result would be incomplete.
+    pub fn requested_times(
+        &self,
+        calendar: &mut dyn Calendar,
+        range: RangeInclusive<Timestamp>,
+        max: usize,
+    ) -> Result<Vec<Timestamp>, Error> {
+        let mut calendar = LimitedCalendar::new(calendar, REQUEST_EVALUATIONS_MAX);
+        if !self.is_supported(&mut calendar) {
+            return Err(Error::Unevaluable);
+        }
+
+        let times = self.times(&mut calendar, range, max);
+        if calendar.is_exhausted() { Err(Error::Unevaluable) } else { Ok(times) }
+    }
+
+    /// Returns the instants that a date covers: a whole day in the job's time zone, or a single one.
+    pub fn requested_span(
+        &self,
+        date: RequestedDate,
+        now: Timestamp,
+        format_date: DateFormatter,
+    ) -> RangeInclusive<Timestamp> {
+        let date = match date {
+            RequestedDate::Absolute(date) => date,
+            RequestedDate::LocalTime(local) => DayOrTime::Time(self.instant_of(local, format_date)),
+            RequestedDate::DaysAgo(days) => {
+                let local = wall_clock(&self.zone_at(now), now, format_date).unwrap_or(now);
+                let day = (local.0 / DAY_MS).saturating_sub(days.into());
+                DayOrTime::Day(Timestamp(day * DAY_MS))
+            }
+        };
+        self.span(date, format_date)
+    }
+
+    /// Like [`Timetable::requested_span`], for a date that does not depend on the present.
+    pub(crate) fn span(&self, date: DayOrTime, format_date: DateFormatter) -> RangeInclusive<Timestamp> {
+        match date {
+            DayOrTime::Time(time) => time..=time,
+            DayOrTime::Day(day) => {
+                let next_day = self.instant_of(day + Millis(DAY_MS), format_date);
+                self.instant_of(day, format_date)..=next_day - Millis(1)
+            }
+        }
+    }
+
+    /// Returns false if one of the schedules cannot be evaluated now.
+    pub(crate) fn is_supported(&self, calendar: &mut LimitedCalendar<'_>) -> bool {
+        let periods = self.sources.iter().flat_map(|source| &source.periods);
+        periods
+            .filter_map(|period| period.schedule.as_ref())
+            .all(|(when, owner)| calendar.supports(when, *owner))
+    }
+
+    /// Returns the first `max` scheduled times in a range, or fewer if that exhausts the calendar.
+    pub(crate) fn times(
+        &self,
+        calendar: &mut LimitedCalendar<'_>,
+        range: RangeInclusive<Timestamp>,
+        max: usize,
+    ) -> Vec<Timestamp> {
+        let (from, until) = range.into_inner();
+        let mut after = from - Millis(1);
+        let mut times = Vec::new();
+        while times.len() < max {
+            let next = self.sources.iter().map(|source| source.next_after(self.state, calendar, after));
+            let next = next.collect::<Option<Vec<Timestamp>>>().unwrap_or_default();
+            let Some(&latest) = next.iter().max().filter(|latest| **latest <= until) else { break };
+
+            if next.iter().all(|time| *time == latest) {
+                times.push(latest);
+                after = latest;
+            } else {
+                after = latest - Millis(1);
+            }
+        }
+        times
+    }
+
+    /// Returns the last scheduled time before `until`, or `None` if there is none or the search takes too long.
+    pub(crate) fn last_before(
+        &self,
+        calendar: &mut LimitedCalendar<'_>,
+        mut until: Timestamp,
+    ) -> Option<Timestamp> {
+        for _ in 0..CANDIDATES_MAX {
+            let mut times = Vec::new();
+            for source in &self.sources {
+                times.push(previous_time(&mut |time| source.next_after(self.state, calendar, time), until)?);
+            }
+            if calendar.is_exhausted() {
+                return None;
+            }
+
+            let earliest = *times.iter().min()?;
+            if times.iter().all(|time| *time == earliest) {
+                return Some(earliest);
+            }
+            until = earliest + Millis(1);
+        }
+        None
+    }
+
+    /// Returns the time zone that a run for this time gets. It is empty for UTC.
+    fn zone_at(&self, time: Timestamp) -> String {
+        let zone = runs::timezone_of(self.state, self.job, time, Timezone::OfSource, &mut 0);
+        zone.as_deref().cloned().unwrap_or_default()
+    }
+
+    /// Returns the first instant at which the job's wall clock shows `local` or a later time.
+    fn instant_of(&self, local: Timestamp, format_date: DateFormatter) -> Timestamp {
+        let periods = self.sources.iter().take(1).flat_map(|source| &source.periods);
+        let mut start = Timestamp(0);
+        for end in periods.map(|period| period.until).chain([Timestamp::MAX]) {
+            let instant = instant_in(&self.zone_at(end - Millis(1)), local, format_date);
+            if instant <= end {
+                return instant.max(start).min(Timestamp::LATEST);
+            }
+            start = end + Millis(1);
+        }
+        unreachable!("the last period has no end")
+    }
+}
+
+impl<'a> Source<'a> {
+    fn of(state: &'a State, handle: JobHandle) -> Source<'a> {
+        let job = state.job(handle);
+        let period = |when: Option<&'a Recurrence>, until: Timestamp| Period {
+            schedule: when
+                .map(|when| (Cow::Borrowed(when), state.schedule_owner(job.tenant, &job.name, when))),
+            until,
+        };
+
+        let past = job.past_schedules.iter().map(|past| period(past.when.as_ref(), past.until));
+        let current = state
+            .spec(job.spec)
+            .schedule
+            .as_ref()
+            .map(|schedule| period(Some(&schedule.when), Timestamp::MAX));
+        Source { job: handle, periods: past.chain(current).collect() }
+    }
+
+    fn next_after(
+        &self,
+        state: &State,
+        calendar: &mut LimitedCalendar<'_>,
+        mut after: Timestamp,
+    ) -> Option<Timestamp> {
+        for Period { schedule, until } in &self.periods {
+            if *until <= after {
+                continue;
+            }
+
+            let next = match schedule {
+                Some((when, owner)) => calendar.next_after(when, *owner, after),
+                None => {
+                    let dates = (self.job, after + Millis(1))..=(self.job, *until);
+                    let mut history = state.tables().outcomes().range(dates);
+                    history.find(|(_, outcome)| !outcome.ad_hoc).map(|((_, date), _)| *date)
+                }
+            };
+            if next.is_some_and(|next| next > after && next <= *until) {
+                return next;
+            }
+            after = *until;
+        }
+        None
+    }
+}
+
+/// Returns what a wall clock in a zone shows at `time`, as if that were in UTC.
+fn wall_clock(zone: &str, time: Timestamp, format_date: DateFormatter) -> Option<Timestamp> {
+    let format = DateExpression::parse("run.date:%FT%TZ").and_then(Result::ok).expect("the format is valid");
+    let (DayOrTime::Day(local) | DayOrTime::Time(local)) =
+        DayOrTime::parse(&format_date(zone, time, &format)?)?;
+    Some(local + Millis(time.0 % 1000))
+}
+
+/// Returns when a wall clock in a zone shows `local`, or has just skipped it.
+fn instant_in(zone: &str, local: Timestamp, format_date: DateFormatter) -> Timestamp {
+    if zone.is_empty() {
+        return local;
+    }
+
+    // Offsets range from -12 to +14 hours.
+    let shifts = (0..=26 * HOUR_MS).step_by(OFFSET_STEP_MS);
+    let times = Vec::from_iter(shifts.map(|shift| local + Millis(shift) - Millis(14 * HOUR_MS)));
+    let earlier = times.partition_point(|time| wall_clock(zone, *time, format_date) < Some(local));
+    times.get(earlier).copied().unwrap_or(local)
+}
+
+/// A calendar that finds no more times once it has reached a number of evaluations.
+pub(crate) struct LimitedCalendar<'a> {
+    calendar: &'a mut dyn Calendar,
+    limit: u64,
+}
+
+impl LimitedCalendar<'_> {
+    fn new(calendar: &mut dyn Calendar, evaluations: u64) -> LimitedCalendar<'_> {
+        LimitedCalendar { limit: calendar.evaluations() + evaluations, calendar }
+    }
+
+    pub(crate) fn for_run(calendar: &mut dyn Calendar) -> LimitedCalendar<'_> {
+        LimitedCalendar::new(calendar, EVALUATIONS_MAX)
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.evaluations() >= self.limit
+    }
+}
+
+impl Calendar for LimitedCalendar<'_> {
+    fn supports(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>) -> bool {
+        self.is_exhausted() || self.calendar.supports(when, owner)
+    }
+
+    fn next_after(
+        &mut self,
+        when: &Recurrence,
+        owner: ScheduleOwner<'_>,
+        after: Timestamp,
+    ) -> Option<Timestamp> {
+        if self.is_exhausted() { None } else { self.calendar.next_after(when, owner, after) }
+    }
+
+    fn evaluations(&self) -> u64 {
+        self.calendar.evaluations()
+    }
+}
+
+/// Finds the last scheduled time before `until`. Calendars only search forward, so this looks back over doubling
+/// spans until it finds any earlier time, and then bisects.
+fn previous_time(
+    next_after: &mut impl FnMut(Timestamp) -> Option<Timestamp>,
+    until: Timestamp,
+) -> Option<Timestamp> {
+    let mut first_after = |time| next_after(time).filter(|next| *next < until);
+    let spans =
+        std::iter::successors(Some(1_000u64), |span| (*span < until.0).then(|| span.saturating_mul(2)));
+    let mut found = spans.map(|span| until - Millis(span)).find_map(&mut first_after)?;
+    let mut empty_after = until;
+    while let Some(later) = first_after(found) {
+        let middle = Timestamp(later.0.midpoint(empty_after.0));
+        found = first_after(middle).unwrap_or_else(|| {
+            empty_after = middle;
+            later
+        });
+    }
+    Some(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn previous_time_matches_a_linear_search(
+            times in prop::collection::btree_set(1u64..10_000_000, 0..200),
+            until in 1u64..10_000_000,
+        ) {
+            let mut next_after = |after: Timestamp| times.range(after.0 + 1..).next().copied().map(Timestamp);
+            let expected = times.range(..until).next_back().copied().map(Timestamp);
+            prop_assert_eq!(previous_time(&mut next_after, Timestamp(until)), expected);
+        }
+    }
+}
