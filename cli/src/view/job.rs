@@ -189,11 +189,16 @@ pub(crate) fn outcomes(job: &JobView) -> String {
     table.render()
 }
 
+/// Explains why a job that has only been run does not start by itself.
+pub(crate) const TRIGGERS_INACTIVE: &str = "the job's schedule and other triggers are inactive, because it has \
+    never been applied; to activate them, use `berth job apply`";
+
 fn state(job: &JobView) -> &'static str {
     match (job.enabled, &job.pause) {
         (false, _) => "stopped",
         (true, Some(_)) => "paused",
         (true, None) if job.is_template => "template",
+        (true, None) if job.triggers_inactive => "not applied",
         (true, None) => "enabled",
     }
 }

@@ -43,19 +43,15 @@ pub fn simulate_run(
     let tenant = spec.tenant.clone();
     let job = spec.name.clone();
     let start = Some(RequestId(state.hash()));
+
     // The run follows an apply, which may replace a deployed job.
-    let registered = state.tenant_named(&tenant).and_then(|tenant| state.job_named(tenant, &job));
-    let submit = Submit {
-        source: registered.and_then(|job| state.job(job).source.clone()),
-        tenant,
-        job,
-        spec: Some(Arc::new(spec)),
-        start,
-        facts,
-        no_downstream: true,
-        force: true,
-        ..Submit::default()
-    };
+    let named = Submit { tenant, job, ..Submit::default() };
+    let apply = Submit { spec: Some(Arc::new(spec)), facts, ..named.clone() };
+    if let Reply::Rejected(rejection) = simulate(&mut state, Command::Submit(apply), now).reply {
+        return Err(rejection);
+    }
+
+    let submit = Submit { start, no_downstream: true, force: true, ..named };
     let run = match simulate(&mut state, Command::Submit(submit), now).reply {
         Reply::Rejected(rejection) => return Err(rejection),
         Reply::Submitted { run, .. } => run.and_then(|run| state.run_with_id(run)),
@@ -122,4 +118,26 @@ fn stopped_report(state: &State, attempt: AttemptHandle, at: Timestamp) -> Comma
     let record = state.node(node);
     let reports = vec![AttemptReport { sequence: record.reported + 1, attempt, update }];
     Command::Report(NodeReport { node, epoch: record.epoch, journal: record.journal, reports })
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_state::testing::{Cluster, every, submit};
+    use berth_types::fixtures::{test_job, test_task};
+    use berth_types::job_spec::Overlap;
+    use berth_types::time::Millis;
+
+    use super::*;
+
+    #[test]
+    fn plans_a_change_to_an_applied_job() {
+        let mut cluster = Cluster::new();
+        let schedule = every(Millis(60_000), Overlap::Skip);
+        let spec = JobSpec { schedule, ..test_job("nightly", vec![test_task("a", &[])]) };
+        cluster.execute(submit(spec.clone(), None));
+
+        let changed = JobSpec { priority: 7, ..spec };
+        let (state, run) = simulate_run(&cluster.state, changed, None, cluster.now).unwrap();
+        assert_eq!(state.run(run).version, 2);
+    }
 }

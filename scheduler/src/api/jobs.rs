@@ -17,6 +17,7 @@ use berth_state::services::with_current_scale;
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, PauseRequest, Submit};
 use berth_types::id::JobHandle;
+use berth_types::job_spec::JobSpec;
 use berth_types::time::Timestamp;
 use tonic::{Request, Response, Status};
 
@@ -54,6 +55,13 @@ impl Jobs for Api {
             let view = admitted.read(false).await?;
             let handle = find_job(&view.state, admitted.scope(), &job)?;
             let earlier = versions::find_spec(&view.state, handle, version)?;
+            if view.state.job(handle).draft && earlier.has_triggers() {
+                let message = format!(
+                    "cannot roll back job `{job}`: it has never been applied, and a rollback would activate its \
+                     triggers; run or apply the output of `berth job show {job} --spec --at {version}`"
+                );
+                return Err(error_status(ErrorCode::Invalid, message));
+            }
             Some(job_spec::to_proto(&with_current_scale(
                 &earlier,
                 view.state.spec(view.state.job(handle).spec),
@@ -243,6 +251,13 @@ async fn submit(
         }
         None => None,
     };
+    let tries_triggers = request.start && spec.as_ref().is_some_and(JobSpec::has_triggers);
+    let triggers_inactive = tries_triggers && {
+        let view = admitted.read(false).await?;
+        let tenant = view.state.tenant_named(&request.tenant);
+        let job = tenant.and_then(|tenant| view.state.job_named(tenant, &request.job));
+        job.is_none_or(|job| view.state.job(job).draft)
+    };
     let mut submit = Submit {
         facts: resolved_data,
         tenant: request.tenant,
@@ -272,7 +287,7 @@ async fn submit(
                 date_notes = dates::notes_for_ad_hoc_run(&admitted.server.log.latest().state, job);
             }
             let run = run.map(|run| run.to_string()).unwrap_or_default();
-            Ok(Response::new(v1::SubmitReply { version, changed, run, index, date_notes }))
+            Ok(Response::new(v1::SubmitReply { version, changed, run, index, date_notes, triggers_inactive }))
         }
         (_, other) => Err(unexpected(&other)),
     }

@@ -61,7 +61,9 @@ pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>,
     violations.extend(references::warnings(state, tenant, spec));
     violations.extend(services::warnings(state, tenant, spec));
     violations.extend(templates::violations(state, tenant, spec));
-    let changes = known.is_none_or(|job| !state.job(job).enabled || state.spec_of(job) != *spec);
+    let changes = known.is_none_or(|job| {
+        !state.job(job).enabled || state.has_inactive_triggers(job) || state.spec_of(job) != *spec
+    });
     (violations, changes)
 }
 

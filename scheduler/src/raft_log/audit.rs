@@ -390,6 +390,10 @@ fn submitted(state: &State, submit: &Submit) -> Option<AuditEvent> {
     let before = state.spec_of(known);
     let changes = berth_spec::changes(&before, spec);
     match (changes.is_empty(), start) {
+        (true, None) if state.has_inactive_triggers(known) => {
+            let change = Some("activates its triggers".to_owned());
+            Some(as_work_event(audit_event(tenant, "change job", job, change)))
+        }
         (true, None) => None,
         (true, Some(_)) => {
             Some(AuditEvent { kind: AuditEventKind::Run, ..audit_event(tenant, "start run", job, forced) })

@@ -44,6 +44,7 @@ describe("REST", () => {
     await cluster.addAgent("n1");
     await Promise.all([cluster.addTenant("acme", { cpu: 100 }), cluster.addTenant("other")]);
     const job = { schedule: { cron: "0 2 1 1 *" }, tasks: [shell("say", "echo hello")] };
+    await cluster.submit("acme/hello", job, {});
     run = await cluster.waitForRun(await cluster.submit("acme/hello", job));
     await cluster.submit("acme/hello-data", { outputs: "/hello/${window:%Y/%m/%d}/", tasks: [fake("make")] }, {});
     await cluster.submit("acme/hello-events", { events: { names: "order" }, tasks: [fake("take")] }, {});

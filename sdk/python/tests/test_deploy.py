@@ -19,6 +19,17 @@ def show(cluster: Cluster, name: str) -> Any:
     return cluster.berth(f"job show acme/{name}")
 
 
+def test_only_apply_activates_a_schedule(cluster: Cluster, client: berth.Client, tmp_path: Path) -> None:
+    for value in [1, 2]:
+        cluster.check(write(tmp_path, flows("draft", value)), "berth job run flows.py --wait", "inactive")
+    assert client.result(next(client.runs("draft")), "work") == 2
+    cluster.check(tmp_path, "berth job rollback draft 1", "never been applied", succeeds=False)
+    assert not show(cluster, "draft")["next_ms"]
+    cluster.check(tmp_path, "berth job apply flows.py", "registered, version 2")
+    assert show(cluster, "draft")["next_ms"]
+    assert "inactive" not in cluster.check(tmp_path, "berth job run flows.py --wait")
+
+
 def test_trying_a_file_leaves_the_deployed_job(
     cluster: Cluster, client: berth.Client, tmp_path: Path
 ) -> None:
@@ -26,7 +37,7 @@ def test_trying_a_file_leaves_the_deployed_job(
     assert "trial" not in cluster.check(tmp_path, "berth job run flows.py --wait")
     cluster.check(write(tmp_path, flows("tried", 2)), "berth job run flows.py --wait", "`tried-trial`")
     assert client.result(next(client.runs("tried-trial")), "work") == 2
-    assert show(cluster, "tried-trial")["schedule"] is None
+    assert show(cluster, "tried-trial")["triggers_inactive"]
     other = berth.Job("tried")
     other.add("work", exec={"command": ["true"]})
     with pytest.raises(berth.Conflict, match="would replace job `tried`"):
@@ -56,7 +67,9 @@ def test_job_with_a_trigger_is_deployed_however_it_was_applied(cluster: Cluster,
     assert not show(cluster, "single")["enabled"] and show(cluster, "single")["version"] == 1
 
 
-def test_trial_replaces_no_other_job_and_says_how_it_differs(cluster: Cluster, tmp_path: Path) -> None:
+def test_trial_replaces_no_other_job_and_says_how_it_differs(
+    cluster: Cluster, client: berth.Client, tmp_path: Path
+) -> None:
     for name in ["taken", "taken-trial"]:
         cluster.check(write(tmp_path, flows(name, 1)), "berth job apply flows.py")
     cluster.check(write(tmp_path, flows("callee", 1)), "berth job apply flows.py")
@@ -65,4 +78,5 @@ def test_trial_replaces_no_other_job_and_says_how_it_differs(cluster: Cluster, t
     write(tmp_path, {"job.json": job.text})
     cluster.check(tmp_path, "berth job run job.json", "another job has that name", succeeds=False)
     cluster.check(tmp_path, "berth job delete taken-trial")
-    cluster.check(tmp_path, "berth job run job.json --wait", "not in Asia/Tokyo", "registered job `callee`")
+    cluster.check(tmp_path, "berth job run job.json --wait", "registered job `callee`")
+    assert next(client.runs("taken-trial")).view.timezone == "Asia/Tokyo"

@@ -33,7 +33,7 @@ const DEFAULT_OUTCOMES: u32 = 20;
 /// # async fn example(client: berth_client::Client, spec: berth_client::JobSpec) -> Result<(), berth_client::Error> {
 /// use berth_client::{IdempotencyKey, Submit};
 ///
-/// client.submit(Submit::spec(spec.clone())).await?; // register only
+/// client.submit(Submit::spec(spec.clone())).await?; // apply, which activates its triggers
 /// client.submit(Submit::spec(spec).start()).await?; // register and run
 /// let key = IdempotencyKey::new(*b"nightly-20260731"); // stays the same if this process restarts
 /// client.submit(Submit::job("acme", "nightly").start().key(key)).await?; // run the registered version
@@ -68,6 +68,8 @@ pub struct Submitted {
     pub index: u64,
     /// Explains why the run may not count for the date that the caller meant.
     pub date_notes: Vec<String>,
+    /// True if the spec has triggers that start no runs, because the job has only been run and never applied.
+    pub triggers_inactive: bool,
 }
 
 impl Submit {
@@ -103,6 +105,9 @@ impl Submit {
     }
 
     /// Also starts a run. It waits while the job is at its limit of concurrent runs.
+    ///
+    /// A spec that is submitted like this is only tried: it activates no triggers, and cannot replace a job that has
+    /// been applied.
     #[must_use]
     pub fn start(mut self) -> Submit {
         self.start = true;
@@ -179,6 +184,7 @@ impl Client {
             run,
             index: reply.index,
             date_notes: reply.date_notes,
+            triggers_inactive: reply.triggers_inactive,
         })
     }
 

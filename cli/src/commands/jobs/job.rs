@@ -48,7 +48,7 @@ pub(crate) enum Job {
     Example(example::Example),
     /// Register or update jobs without running them, and services without waiting for them
     Apply(apply::Apply),
-    /// Register and run a job, or run a registered job
+    /// Run a file without activating its triggers, or run a registered job
     Run(run::Run),
     /// List jobs
     List {

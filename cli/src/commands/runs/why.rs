@@ -20,6 +20,7 @@ use crate::output::{labels, units};
 use crate::session::Session;
 use crate::session::contexts::{default_tenant, split_qualified};
 use crate::view;
+use crate::view::job::TRIGGERS_INACTIVE;
 
 #[derive(Debug, Args)]
 pub(crate) struct Why {
@@ -161,6 +162,9 @@ async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
         (true, Some(_)) => format!("the job is paused; run `berth job resume {tenant}/{job}` to resume it\n"),
         (true, None) => String::new(),
     };
+    if job_view.triggers_inactive {
+        text += &format!("{TRIGGERS_INACTIVE}\n");
+    }
     if spec.as_ref().is_some_and(|spec| spec.events.is_some())
         && let Ok(events) = client.events(tenant, job).await
         && events.waiting > 0

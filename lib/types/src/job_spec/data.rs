@@ -164,6 +164,12 @@ impl JobSpec {
         self.schedule.is_none() && self.after.is_none() && self.events.is_none()
     }
 
+    /// Returns whether the job can start without a request: by a schedule, upstream jobs, events or its data.
+    pub fn has_triggers(&self) -> bool {
+        let follows_data = self.data.as_ref().is_some_and(|data| data.rebuilds || !data.inputs.is_empty());
+        self.schedule.is_some() || self.after.is_some() || self.events.is_some() || follows_data
+    }
+
     /// Returns an error message if the declared inputs or outputs are invalid.
     pub fn data_error(&self) -> Option<String> {
         let Some(data) = &self.data else {

@@ -26,6 +26,9 @@ pub struct Job {
     pub spec: SpecHandle,
     /// False after `job stop`. The job does not fire until it is applied again.
     pub enabled: bool,
+    /// True if the job was registered by running its spec, and has never been applied. Its triggers start no runs,
+    /// and running another spec replaces it.
+    pub draft: bool,
     /// Incremented whenever the schedule changes.
     pub generation: u64,
     /// `None` if the job has no schedule or is stopped.
@@ -82,6 +85,7 @@ canonical!(Job {
     31: health_date,
     40: source,
     41: author,
+    42: draft,
     50: template,
 });
 

@@ -61,6 +61,9 @@ impl Events for Api {
         let state = &view.state;
         let as_of_index = view.applied.index;
         let job = find_job(state, admitted.scope(), &request.job)?;
+        if state.has_inactive_triggers(job) {
+            return Err(invalid("job", "receives no events until it is applied"));
+        }
         let event_queue =
             state.event_queue(job).ok_or_else(|| invalid("job", "the spec has no `events` field"))?;
         let events =

@@ -33,6 +33,8 @@ pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_sp
             .unwrap_or_default(),
         version: job.version,
         enabled: job.enabled,
+        draft: job.draft,
+        triggers_inactive: state.has_inactive_triggers(handle),
         kind: spec.kind().to_proto(),
         priority: u32::from(spec.priority),
         schedule: spec.schedule.as_ref().map(job_spec::schedule_to_proto),

@@ -133,7 +133,7 @@ fn blocked_jobs(state: &State, handle: RunHandle) -> Vec<String> {
     let mut found: Vec<JobHandle> = Vec::new();
     let mut stack = vec![run.job];
     while let Some(job) = stack.pop() {
-        for downstream in state.downstream_of(job) {
+        for downstream in state.triggered_by(job) {
             let after = state.spec(state.job(downstream).spec).after.as_ref();
             let waits = after.is_some_and(|after| after.on == UpstreamResult::Succeeded);
             if waits && !found.contains(&downstream) && found.len() < BLOCKED_JOBS_MAX {

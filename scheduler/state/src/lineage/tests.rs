@@ -95,6 +95,29 @@ fn rerun_marks_downstream_stale_without_rebuilding() {
 }
 
 #[test]
+fn only_an_applied_job_follows_its_inputs() {
+    let [raw, clean, ..] = chain();
+    let clean = with_data(clean, |data| data.rebuilds = true);
+    let mut lake = Lake::with([raw]);
+    let tried = lake.cluster.run(clean.clone());
+    let run = lake.cluster.state.run(tried).id;
+    lake.cluster.execute(Command::CancelRun { run, skip_finally: false });
+
+    // Neither a missing nor a stale window gets a run.
+    lake.start(BAD_HOUR);
+    assert_eq!(lake.run_all(), [BAD_HOUR]);
+    lake.start(AFFECTED[1]);
+    lake.run_all();
+    lake.start(BAD_HOUR);
+    assert_eq!(lake.run_all(), [BAD_HOUR]);
+
+    lake.apply(clean, &[]).unwrap();
+    assert_eq!(lake.run_all(), [AFFECTED[1]]);
+    lake.start("a/raw 2026-03-01T06");
+    assert_eq!(lake.run_all(), ["a/raw 2026-03-01T06", "a/clean 2026-03-01T06"]);
+}
+
+#[test]
 fn on_stale_rebuild_rebuilds_automatically() {
     let mut lake = one_day();
     lake.apply(with_data(chain()[1].clone(), |data| data.rebuilds = true), &[]).unwrap();

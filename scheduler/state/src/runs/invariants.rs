@@ -168,6 +168,16 @@ fn timed_waits_have_timers(state: &State) -> Check {
     Ok(())
 }
 
+fn drafts_start_only_on_request(state: &State) -> Check {
+    for (handle, job) in state.tables.jobs().iter().filter(|(_, job)| job.draft) {
+        let is_inactive = job.cursor.is_none()
+            && state.event_queue(handle).is_none()
+            && state.tables.joins().get(&handle).is_none();
+        ensure("the triggers of a draft are inactive", is_inactive, || format!("{job:?}"))?;
+    }
+    Ok(())
+}
+
 fn open_step_counts_match(state: &State) -> Check {
     for (handle, run) in state.tables.runs().iter() {
         if !has_details(state, handle) {
@@ -378,6 +388,7 @@ pub(crate) fn check_runs(state: &State) -> Check {
     timed_waits_have_timers(state)?;
     only_finished_runs_are_compacted(state)?;
     open_step_counts_match(state)?;
+    drafts_start_only_on_request(state)?;
     steps_can_progress(state)?;
     blocked_tasks_have_causes(state)?;
     only_allowed_failures_are_tolerated(state)?;

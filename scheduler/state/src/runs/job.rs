@@ -30,13 +30,21 @@ use super::{tables, templates};
 use crate::cluster::Quota;
 use crate::injected_bugs::crash_if_poison;
 use crate::store::{Change, SharedResource};
-use crate::{cluster, hooks, store};
+use crate::{State, cluster, hooks, store};
 
 /// Maximum number of old schedules retained per job. A replaced schedule is retained until all of its due
 /// times have been run or skipped.
 const SUPERSEDED_MAX: usize = 64;
 /// Maximum number of past schedules retained per job, to tell which times were scheduled.
 const PAST_SCHEDULES_MAX: usize = 10;
+
+impl State {
+    /// Returns true if a job has triggers that start no runs, because it has never been applied (`docs/adr/0143`).
+    pub fn has_inactive_triggers(&self, job: JobHandle) -> bool {
+        let job = self.job(job);
+        job.draft && self.spec(job.spec).has_triggers()
+    }
+}
 
 pub(crate) fn submit(cx: &mut Change<'_>, submit: Submit) -> Result<Reply, Rejection> {
     if let Some(spec) = &submit.spec {
@@ -47,17 +55,17 @@ pub(crate) fn submit(cx: &mut Change<'_>, submit: Submit) -> Result<Reply, Rejec
         if spec.is_template() && submit.start.is_some() {
             return Err(templates::not_runnable(&submit.job));
         }
-        if submit.start.is_some() && submit.source.is_none() {
+        if submit.start.is_some() {
             check_not_deployed(cx, spec)?;
         }
     }
     register(cx, submit)
 }
 
-/// Rejects a spec that is only being tried if it would replace a deployed job.
+/// Rejects a spec that is only being tried if it would replace a job that has been applied.
 fn check_not_deployed(cx: &Change<'_>, spec: &JobSpec) -> Result<(), Rejection> {
     let job = cx.state.tenant_named(&spec.tenant).and_then(|tenant| cx.state.job_named(tenant, &spec.name));
-    if job.is_some_and(|job| is_deployed(cx, job) && cx.state.spec_of(job) != *spec) {
+    if job.is_some_and(|job| !cx.state.job(job).draft && cx.state.spec_of(job) != *spec) {
         return Err(Rejection::InUse(format!(
             "cannot run this spec: it would replace job `{}`, which is deployed; to try it, give it another \
                  name, and to replace the job, apply it",
@@ -67,18 +75,11 @@ fn check_not_deployed(cx: &Change<'_>, spec: &JobSpec) -> Result<(), Rejection> 
     Ok(())
 }
 
-/// Returns whether a job was applied from a directory, or has a trigger (`docs/adr/0143`).
-fn is_deployed(cx: &Change<'_>, handle: JobHandle) -> bool {
-    let job = cx.state.job(handle);
-    let spec = cx.state.spec(job.spec);
-    job.source.is_some() || spec.schedule.is_some() || spec.after.is_some() || spec.events.is_some()
-}
-
 /// Returns whether a submission leaves a stopped job stopped. Deploying a whole directory or starting one run says
 /// nothing about whether this job should fire again, whereas applying its own spec does.
 fn stays_stopped(cx: &Change<'_>, handle: JobHandle, spec: &JobSpec, submit: &Submit) -> bool {
     let job = cx.state.job(handle);
-    let is_incidental = submit.source.is_some() || (submit.start.is_some() && is_deployed(cx, handle));
+    let is_incidental = submit.source.is_some() || (submit.start.is_some() && !job.draft);
     // A service cannot roll out a new version while it is stopped.
     !job.enabled && is_incidental && (spec.service.is_none() || cx.state.spec_of(handle) == *spec)
 }
@@ -158,12 +159,16 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
     }
     let before = existing.map(|job| current_version(cx.state, job));
     let pinned = submit.spec.is_some();
-    let (job, changed) = match (existing, submit.spec.take()) {
-        (None, Some(spec)) => (add_job(cx, tenant, &spec, std::mem::take(&mut submit.note)), true),
+    let is_apply = pinned && submit.start.is_none();
+    let (job, mut changed) = match (existing, submit.spec.take()) {
+        (None, Some(spec)) => (add_job(cx, tenant, &spec, std::mem::take(&mut submit.note), !is_apply), true),
         (Some(job), Some(spec)) => (job, update_job(cx, job, &spec, !stays_stopped(cx, job, &spec, &submit))),
         (Some(job), None) => (job, false),
         (None, None) => unreachable!("rejected above"),
     };
+    if is_apply && cx.state.job(job).draft {
+        changed |= activate_draft(cx, job);
+    }
     if changed {
         hooks::begin_rollout(cx, job, before.as_ref().map(|(_, version)| &*version.spec));
     }
@@ -187,6 +192,25 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
         request_run(cx, job, RunRequest { started_by, params, no_downstream, forced, pinned, ..request })
     });
     Ok(Reply::Submitted { job, version: cx.state.job(job).version, changed, run })
+}
+
+/// Records that a draft has been applied, and begins its schedule. Returns true if the job has triggers.
+fn activate_draft(cx: &mut Change<'_>, handle: JobHandle) -> bool {
+    let spec = Arc::clone(cx.state.spec(cx.state.job(handle).spec));
+    tables::jobs::update(cx.state, handle, |job| job.draft = false);
+    if !spec.has_triggers() {
+        return false;
+    }
+
+    let now = cx.now;
+    tables::jobs::update(cx.state, handle, |job| job.updated = now);
+    let job = cx.state.job(handle);
+    let version = job.version;
+    if job.enabled && job.pause.is_none() {
+        hooks::begin_schedule(cx, handle, spec.schedule.as_ref(), now);
+    }
+    cx.emit(StateEvent::JobApplied { job: handle, version });
+    true
 }
 
 pub(crate) fn stop_job(cx: &mut Change<'_>, tenant: &str, job: &str) -> Result<Reply, Rejection> {
@@ -253,7 +277,13 @@ fn check_room_for_spec(cx: &Change<'_>, tenant: TenantHandle, spec: &JobSpec) ->
 }
 
 /// Adds a job. The stored spec omits the tenant and job name, so that jobs can share it.
-fn add_job(cx: &mut Change<'_>, tenant: TenantHandle, spec: &Arc<JobSpec>, note: String) -> JobHandle {
+fn add_job(
+    cx: &mut Change<'_>,
+    tenant: TenantHandle,
+    spec: &Arc<JobSpec>,
+    note: String,
+    draft: bool,
+) -> JobHandle {
     let handle = JobHandle(cx.state.tables.header.next.job);
     cx.state.tables.header.next.job += 1;
     let record = Job {
@@ -262,6 +292,7 @@ fn add_job(cx: &mut Change<'_>, tenant: TenantHandle, spec: &Arc<JobSpec>, note:
         version: 1,
         spec: intern_spec(cx.state, &Arc::new(spec.body())),
         enabled: true,
+        draft,
         generation: 0,
         cursor: None,
         updated: cx.now,
@@ -341,7 +372,8 @@ fn replace_schedule(
     let until = cx.now;
     tables::jobs::update(cx.state, handle, |job| {
         job.suspended_count = job.suspended_count.filter(|_| same_count);
-        if old_when.is_some() && old_when != new_when {
+        // The schedule of a draft was never in force.
+        if old_when.is_some() && old_when != new_when && !job.draft {
             job.past_schedules.push(PastSchedule { when: old_when.cloned(), until });
         }
         // The first schedule stays, because it also covers the time before the job existed.

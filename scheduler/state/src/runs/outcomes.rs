@@ -99,7 +99,7 @@ impl State {
         let has_triggered =
             self.tables.outcomes().get(&(job, date)).is_none_or(|outcome| !outcome.no_downstream);
         is_current(self, job, date)
-            && (no_downstream || has_triggered || !self.downstream_of(job).any(lacks_run))
+            && (no_downstream || has_triggered || !self.triggered_by(job).any(lacks_run))
     }
 
     /// Returns the jobs that list `job` in their `after`.
@@ -113,6 +113,11 @@ impl State {
         let key = |downstream| (job.tenant, job.name.clone(), JobHandle(downstream));
         let range = has_edges.then(|| edges.range(key(0)..=key(u64::MAX)));
         range.into_iter().flatten().map(|(_, _, downstream)| *downstream)
+    }
+
+    /// Returns the downstream jobs that the results of `job` start or skip, which are those that have been applied.
+    pub fn triggered_by(&self, job: JobHandle) -> impl Iterator<Item = JobHandle> + '_ {
+        self.downstream_of(job).filter(move |downstream| !self.job(*downstream).draft)
     }
 
     /// Returns the jobs whose schedules determine a job's logical dates: the job itself if it has a schedule, and

@@ -31,7 +31,7 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
     if no_downstream {
         return;
     }
-    let downstream_jobs: Vec<JobHandle> = cx.state.downstream_of(job).collect();
+    let downstream_jobs: Vec<JobHandle> = cx.state.triggered_by(job).collect();
     for downstream in downstream_jobs {
         let spec = Arc::clone(cx.state.spec(cx.state.job(downstream).spec));
         let Some(after) = &spec.after else { continue };
@@ -81,7 +81,8 @@ pub(crate) fn trigger_task_dependents(cx: &mut Change<'_>, step: StepHandle) {
         {
             is_required = true;
             let spec = Arc::clone(cx.state.spec(cx.state.job(downstream).spec));
-            if let Some(after) = spec.after.as_ref().filter(|_| !no_downstream) {
+            let is_triggered = !no_downstream && !cx.state.job(downstream).draft;
+            if is_triggered && let Some(after) = &spec.after {
                 pass_success(cx, downstream, after, handle);
             }
         }
@@ -322,7 +323,7 @@ pub(crate) fn skip_downstream_jobs(cx: &mut Change<'_>, job: JobHandle, logical_
     if cx.state.tables.jobs().get(job).is_none() {
         return;
     }
-    let downstream_jobs: Vec<JobHandle> = cx.state.downstream_of(job).collect();
+    let downstream_jobs: Vec<JobHandle> = cx.state.triggered_by(job).collect();
     cx.spend_on_reads(downstream_jobs.len());
     let ad_hoc = cx.state.tables.outcomes().get(&(job, logical_date)).is_some_and(|outcome| outcome.ad_hoc);
     for downstream in downstream_jobs {

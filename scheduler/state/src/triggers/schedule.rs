@@ -39,8 +39,9 @@ pub(crate) fn begin_schedule(
     schedule: Option<&Schedule>,
     last: Timestamp,
 ) {
-    // A template's schedule fires only in its instances.
-    let schedule = schedule.filter(|_| !cx.state.is_template(job));
+    // A template's schedule fires only in its instances, and that of a draft only once it is applied.
+    let is_inactive = cx.state.is_template(job) || cx.state.job(job).draft;
+    let schedule = if is_inactive { None } else { schedule };
     runs::update_schedule(cx, job, |job| {
         job.generation += 1;
         let generation = job.generation;

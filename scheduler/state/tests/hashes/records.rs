@@ -261,6 +261,7 @@ pub(crate) fn a_job() -> Job {
         version: 2,
         spec: SpecHandle(3),
         enabled: true,
+        draft: false,
         generation: 4,
         cursor: Some(a_cursor()),
         updated: Timestamp(5),

@@ -48,5 +48,6 @@ export async function setUpCompany(cluster) {
       await cluster.submit(job, spec, { start: true, force: true, as_of });
     }
   }
-  return { waiting, failed: await cluster.waitForRun(await cluster.submit("analytics/orders", orders(cluster))) };
+  await cluster.submit("analytics/orders", orders(cluster), {});
+  return { waiting, failed: await cluster.waitForRun(await cluster.submit("analytics/orders")) };
 }

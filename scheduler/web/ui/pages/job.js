@@ -71,6 +71,13 @@ function Details({ job, grid, query }) {
       ${hasRuns && withSpec.data && html`<${Start} job=${job} params=${withSpec.data.spec.params} />`}
     <//>
     <${About} job=${job} />
+    ${
+      job.triggers_inactive &&
+      html`<p class="note wait">
+        <b>This job has never been applied. </b>
+        Its triggers are inactive until you run <code>berth job apply</code>.
+      </p>`
+    }
     ${job.template_tenant && html`<${InstanceOf} job=${job} />`}
     ${
       pause &&
@@ -84,7 +91,7 @@ function Details({ job, grid, query }) {
     ${!hasRuns && !tab && html`<${Instances} job=${job} query=${query} />`}
     ${hasRuns && ["", "charts"].includes(tab) && html`<${History} live=${grid} query=${query} />`}
     ${hasRuns && ["", "runs"].includes(tab) && html`<${Schedule} job=${job} history=${history} day=${query.day} />`}
-    ${hasRuns && !tab && hasEvents(withSpec.data?.spec) && html`<${Events} job=${job} />`}
+    ${hasRuns && !tab && !job.draft && hasEvents(withSpec.data?.spec) && html`<${Events} job=${job} />`}
     ${
       tab === "runs" &&
       html`<${Card} title="Runs" tools=${html`<${RunFilter} query=${query} />`}>

@@ -16,6 +16,7 @@ export function lastRun({ is_template, runs: [run] }) {
 
 function nextRun(job) {
   if (job.pause || !job.enabled) return html`<${State} of=${job.enabled ? "paused" : "stopped"} />`;
+  if (job.triggers_inactive) return html`<span class="dim">not applied</span>`;
   return html`<${Time} ms=${job.next_fire_ms} />`;
 }
 

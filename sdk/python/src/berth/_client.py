@@ -91,7 +91,7 @@ class AsyncClient:
         await self._read_upload(spec, await self._parse_and_validate(spec))
 
     async def apply(self, spec: Spec | Job, *, idempotency_key: str | None = None) -> Applied:
-        """Registers a job and activates its schedule, without starting a run.
+        """Registers a job and activates its triggers, without starting a run.
 
         For a service, this starts an update. Pass the result to `wait_for_service`.
         """
@@ -147,8 +147,8 @@ class AsyncClient:
         """Starts a run with the logical date `as_of` (default: now), and returns its ID.
 
         `job` is either a spec, which is also registered (`Conflict` if that would replace a job that
-        was deployed from a directory), or the name of a registered job (`NAME` or
-        `TENANT/NAME`). Parameters set to `None` are omitted.
+        has been applied), or the name of a registered job (`NAME` or `TENANT/NAME`). Only `apply`
+        activates a spec's triggers. Parameters set to `None` are omitted.
 
         A `date` or a number of days ago, such as `"1d"`, stands for that day's scheduled time. Days and naive
         times are in the job's time zone. A warning tells if the run does not count for a scheduled time.
@@ -438,6 +438,8 @@ class AsyncClient:
         reply = await self._write("Jobs/Submit", request, jobs_pb2.SubmitReply, idempotency_key)
         for note in reply.date_notes:
             warnings.warn_explicit(note, UserWarning, request.job, 0)
+        if reply.triggers_inactive:
+            print(f"warning: the triggers of `{request.job}` are inactive until `apply`", file=sys.stderr)
         return reply.run
 
     async def _write(

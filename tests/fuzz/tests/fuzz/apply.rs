@@ -103,6 +103,12 @@ impl World {
             force: self.fuzzer.one_in(2),
             ..Submit::default()
         };
+
+        // Only an apply activates the spec's triggers.
+        let has_triggers = submit.spec.as_deref().is_some_and(JobSpec::has_triggers);
+        if has_triggers && submit.start.is_some() {
+            self.cluster.execute(Command::Submit(Submit { start: None, ..submit.clone() }));
+        }
         self.cluster.execute(Command::Submit(submit));
     }
 

@@ -234,9 +234,9 @@ async fn submit(
 /// Computes what applying a spec would change. Returns the output as text and as JSON.
 async fn plan(client: &Client, spec: &Spec, validation: &Validation) -> Result<(String, Value), Failure> {
     let spec = &spec.parsed.job;
-    let registered = match client.job(&spec.tenant, &spec.name, 0).await {
-        Ok(job) => registered_spec(&job)?,
-        Err(Error::NotFound { .. }) => None,
+    let (registered, activates) = match client.job(&spec.tenant, &spec.name, 0).await {
+        Ok(job) => (registered_spec(&job)?, job.draft && spec.has_triggers()),
+        Err(Error::NotFound { .. }) => (None, false),
         Err(error) => return Err(error.into()),
     };
     let (lines, changes) =
@@ -244,6 +244,7 @@ async fn plan(client: &Client, spec: &Spec, validation: &Validation) -> Result<(
     let outcome = match (validation.changes, &registered) {
         (false, _) => "unchanged",
         (true, None) => "would be created",
+        (true, Some(_)) if activates => "would have its triggers activated",
         (true, Some(_)) if changes.is_empty() => "would be started again or have its tasks reordered",
         (true, Some(_)) => "would change",
     };

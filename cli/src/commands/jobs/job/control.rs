@@ -127,6 +127,9 @@ pub(crate) async fn resume(session: &Session, jobs: &Selection) -> Result<Exit, 
     let client = session.client()?;
     let mut results = Vec::new();
     for (tenant, name) in jobs.find(&client).await? {
+        if client.job(&tenant, &name, 0).await.is_ok_and(|job| job.triggers_inactive) {
+            session.output.warn(&format!("{tenant}/{name}: {}", view::TRIGGERS_INACTIVE));
+        }
         let text = format!("{tenant}/{name}: resumed\n");
         let json = json!({ "tenant": tenant, "job": name, "paused": false });
         results.push(client.resume_job(&tenant, &name).await.map(|()| (text, json)));

@@ -1,10 +1,11 @@
 //! `berth job run`
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use berth_client::api::wait_reason;
 use berth_client::{Client, Error, IdempotencyKey, Submit, Submitted};
-use berth_types::job_spec::{JobSpec, TaskSpec};
+use berth_types::encoding::canonical::Digested;
+use berth_types::job_spec::{JobSpec, Overlap, TaskSpec};
 use berth_types::name::NAME_MAX;
 use clap::{Args, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
@@ -23,6 +24,7 @@ use crate::output::labels::short_id;
 use crate::session::Session;
 use crate::session::contexts::{default_tenant, split_qualified};
 use crate::spec_file::{self, Loader, Spec, UploadArgs};
+use crate::view::job::TRIGGERS_INACTIVE;
 
 /// Ends the name of the job that runs an edited file in place of the deployed job.
 const TRIAL_SUFFIX: &str = "-trial";
@@ -187,8 +189,30 @@ pub(crate) struct Started {
     pub(crate) warnings: Vec<Value>,
 }
 
-/// Turns a spec into a job of its own that never starts by itself, if it would replace a job that was applied from a
-/// directory or has a trigger. Returns true if it has.
+/// Returns the schedule that gives a job its dates and time zone: its own, or that of its nearest upstream job.
+async fn dating_schedule(client: &Client, job: &JobSpec) -> Result<Option<Schedule>, Failure> {
+    if job.schedule.is_some() {
+        return Ok(job.schedule.clone());
+    }
+
+    let mut pending: VecDeque<String> = job.after.iter().flat_map(|after| after.jobs.clone()).collect();
+    let mut visited = BTreeSet::new();
+    while let Some(name) = pending.pop_front() {
+        if !visited.insert(name.clone()) {
+            continue;
+        }
+
+        let view = client.job(&job.tenant, &name, 0).await?;
+        let Some(upstream) = registered_spec(&view)? else { continue };
+        if let Some(schedule) = upstream.schedule {
+            return Ok(Some(Schedule::new(schedule.when, Overlap::Skip)));
+        }
+        pending.extend(upstream.after.into_iter().flat_map(|after| after.jobs));
+    }
+    Ok(None)
+}
+
+/// Turns a spec into a job of its own, if it would replace a job that has been applied. Returns true if it has.
 async fn rename_if_deployed(client: &Client, spec: &mut Spec) -> Result<bool, Failure> {
     let job = &mut spec.parsed.job;
     let deployed = match client.job(&job.tenant, &job.name, 0).await {
@@ -196,9 +220,8 @@ async fn rename_if_deployed(client: &Client, spec: &mut Spec) -> Result<bool, Fa
         found => found?,
     };
     let Some(current) = registered_spec(&deployed)? else { return Ok(false) };
-    let has_trigger = current.schedule.is_some() || current.after.is_some() || current.events.is_some();
-    // Only one job can write a dataset, and its inputs would trigger the copy. The servers reject that spec.
-    if (deployed.source.is_none() && !has_trigger) || job.data.is_some() || current == *job {
+    // Only one job can write a dataset. The servers reject that spec.
+    if deployed.draft || job.data.is_some() || current == *job {
         return Ok(false);
     }
     let name = format!("{}{TRIAL_SUFFIX}", &job.name[..job.name.len().min(NAME_MAX - TRIAL_SUFFIX.len())]);
@@ -220,19 +243,17 @@ async fn rename_if_deployed(client: &Client, spec: &mut Spec) -> Result<bool, Fa
          triggers or notifications; to replace the deployed job, use `berth job apply`",
         job.name
     ));
-    let zone = job.schedule.as_ref().map_or("", |schedule| schedule.when.timezone.as_str());
-    if !matches!(zone, "" | "UTC") {
-        spec.warnings
-            .push(format!("the trial's dates are in UTC, not in {zone}; to choose the date, use --as-of"));
-    }
     for child in
         BTreeSet::from_iter(job.tasks.iter().filter_map(TaskSpec::child_job).map(|child| &child.name))
     {
         spec.warnings.push(format!("the trial starts a real run of the registered job `{child}`"));
     }
+
+    // A trial is never applied, so its schedule does not fire.
+    let schedule = Box::pin(dating_schedule(client, job)).await?;
     *job = JobSpec {
         name,
-        schedule: None,
+        schedule,
         after: None,
         depends_on_past: false,
         events: None,
@@ -255,10 +276,18 @@ pub(crate) async fn start(
         Target::File(spec) => {
             let batch = Batch { specs: vec![*spec], ..Batch::default() };
             let (mut spec, mut validation) = batch.sorted()?.validate(session, client).await?.remove(0);
-            if validation.changes && Box::pin(rename_if_deployed(client, &mut spec)).await? {
+            let is_trial = validation.changes && Box::pin(rename_if_deployed(client, &mut spec)).await?;
+            if is_trial {
                 validation = client.validate(&spec.parsed.job).await?;
             }
-            spec.submit(session, client, &validation, |spec| configure(spec.start().key(key))).await?
+
+            let (submitted, mut warnings) =
+                spec.submit(session, client, &validation, |spec| configure(spec.start().key(key))).await?;
+            if submitted.triggers_inactive && !is_trial {
+                session.output.warn(TRIGGERS_INACTIVE);
+                warnings.push(json!({ "severity": "warning", "message": TRIGGERS_INACTIVE }));
+            }
+            (submitted, warnings)
         }
         Target::Registered { tenant, name } => {
             (client.submit(configure(Submit::job(tenant, name).start().key(key))).await?, Vec::new())

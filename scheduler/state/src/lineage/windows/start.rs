@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use berth_types::id::{DatasetHandle, RunId};
+use berth_types::job_spec::JobSpec;
 use berth_types::model::{Materialization, PostponedWork, RunCause, Window, WorkItem};
 use berth_types::time::Timestamp;
 
@@ -13,10 +14,17 @@ use crate::lineage::edges::{has_lost_input, inputs_of};
 use crate::lineage::{ALL_WINDOWS, is_materialized, materializations, rebuilds_of, tables};
 use crate::runs::RunRequest;
 use crate::store::Change;
-use crate::{runs, store};
+use crate::{State, runs, store};
 
 /// Maximum number of queued windows per dataset. Additional windows stay missing until a repair selects them.
 const QUEUED_MAX: u32 = 100_000;
+
+/// Returns the spec of a dataset's job, unless the job is a draft, which never starts by itself.
+fn applied_spec(state: &State, dataset: DatasetHandle) -> Option<&JobSpec> {
+    let job = state.job(state.dataset(dataset).job?);
+    let spec: &JobSpec = state.spec(job.spec);
+    (!job.draft).then_some(spec)
+}
 
 /// Returns the time windows in the range for which the job may start a run automatically.
 fn start_candidates(
@@ -24,8 +32,7 @@ fn start_candidates(
     dataset: DatasetHandle,
     numbers: Range<u32>,
 ) -> impl Iterator<Item = Window> {
-    let job = cx.state.dataset(dataset).job.map(|job| cx.state.job(job));
-    let by_inputs = job.is_some_and(|job| cx.state.spec(job.spec).is_input_triggered());
+    let by_inputs = applied_spec(cx.state, dataset).is_some_and(JobSpec::is_input_triggered);
     let all = by_inputs.then(|| numbers.clone().map(move |number| Window { dataset, number }));
     let missing = all.into_iter().flatten().filter(|window| !is_materialized(cx.state, *window));
     missing
@@ -94,7 +101,7 @@ fn postpone_queue_if_full(cx: &mut Change<'_>, dataset: DatasetHandle) -> bool {
 }
 
 pub(super) fn auto_rebuilds(cx: &Change<'_>, dataset: DatasetHandle) -> bool {
-    let spec = cx.state.dataset(dataset).job.map(|job| cx.state.spec(cx.state.job(job).spec));
+    let spec = applied_spec(cx.state, dataset);
     spec.and_then(|spec| spec.data.as_ref()).is_some_and(|data| data.rebuilds)
 }
 

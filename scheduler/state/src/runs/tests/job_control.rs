@@ -71,15 +71,47 @@ pub(crate) fn deploy(spec: JobSpec) -> Command {
 fn running_a_spec_never_replaces_a_deployed_job() {
     let manual = || JobSpec { schedule: None, ..spec(None) };
     let edited = || JobSpec { priority: 7, ..manual() };
-    for (register, is_deployed) in
-        [(deploy(manual()), true), (submit(spec(None), None), true), (submit(manual(), None), false)]
-    {
+    for (register, is_deployed) in [
+        (deploy(manual()), true),
+        (submit(spec(None), None), true),
+        (submit(manual(), None), true),
+        (submit(spec(None), Some(RequestId(2))), false),
+        (submit(manual(), Some(RequestId(2))), false),
+    ] {
         let mut cluster = Cluster::new();
         cluster.execute(register);
         let tried = cluster.execute(submit(edited(), Some(RequestId(1))));
         assert_eq!(matches!(tried, Reply::Rejected(Rejection::InUse(_))), is_deployed, "{tried:?}");
         assert!(matches!(cluster.execute(submit(edited(), None)), Reply::Submitted { version: 2, .. }));
     }
+}
+
+#[test]
+fn only_apply_begins_a_schedule() {
+    let mut cluster = Cluster::new();
+    let first = JobSpec { schedule: every(Millis(30_000), Overlap::AllowAll), ..spec(None) };
+    let run = cluster.run(first);
+    let job = cluster.state.run(run).job;
+    cluster.run(spec(Some(2)));
+    assert_eq!(cluster.state.job(job).version, 2);
+    assert_eq!(minutes(&mut cluster, 2), 2);
+
+    pause(&mut cluster, None);
+    resume(&mut cluster);
+    cluster.execute(Command::StopJob { tenant: "default".into(), job: "s".into() });
+    resume(&mut cluster);
+    assert_eq!(minutes(&mut cluster, 2), 2);
+    assert!(cluster.state.has_inactive_triggers(job));
+
+    let applied = cluster.execute(submit(spec(Some(2)), None));
+    assert!(matches!(applied, Reply::Submitted { version: 2, changed: true, .. }), "{applied:?}");
+    assert!(cluster.state.job(job).past_schedules.is_empty());
+    assert_eq!(minutes(&mut cluster, 1), 3);
+
+    // Running the file of an applied job leaves its schedule active.
+    cluster.sleep(Millis(1));
+    cluster.run(spec(Some(2)));
+    assert_eq!(minutes(&mut cluster, 3), 5);
 }
 
 #[test]

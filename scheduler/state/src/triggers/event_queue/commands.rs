@@ -52,7 +52,7 @@ pub(crate) fn emit_trigger_event(
         let known: BTreeSet<&str> =
             queues.iter().flat_map(|job| names_of(*job)).map(String::as_str).collect();
         let hint = if known.is_empty() {
-            format!("add `events: {{ names: [{name}] }}` to a job")
+            format!("add `events: {{ names: [{name}] }}` to a job, and apply it")
         } else {
             format!(
                 "the tenant's jobs subscribe to {}",
@@ -203,6 +203,11 @@ pub(crate) fn check_not_poller(cx: &Change<'_>, spec: &JobSpec) -> Result<(), Re
 /// `events`, this can fail after modifying the state, so the caller must roll back.
 pub(crate) fn sync_event_queue(cx: &mut Change<'_>, spec: &JobSpec) -> Result<(), Rejection> {
     let job = runs::resolve_job(cx, &spec.tenant, &spec.name)?;
+    // A draft subscribes to nothing. Its poller would take messages from their queue.
+    if cx.state.job(job).draft {
+        return Ok(());
+    }
+
     let queue = cx.state.event_queue(job);
     let tenant = cx.state.job(job).tenant;
     match (spec.events.as_ref().filter(|_| !spec.is_template()), queue) {

@@ -9,7 +9,7 @@ use berth_types::model::{OutcomeKind, RunState};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
-use crate::testing::{Cluster, every, submit};
+use crate::testing::{Cluster, every, parse_job, submit};
 
 struct Jobs {
     cluster: Cluster,
@@ -111,6 +111,23 @@ fn starts_once_per_logical_date_after_all_upstreams_succeed() {
     assert_eq!(jobs.logical_dates_of(child), [100, 200]);
     let outdated = |run| jobs.cluster.state.run(run).outdated;
     assert_eq!(jobs.cluster.state.index().runs_of(child).map(outdated).collect::<Vec<_>>(), [true, false]);
+}
+
+#[test]
+fn only_an_applied_job_follows_its_upstream_jobs() {
+    for after in ["[a]", "[a.t]", "{ jobs: [a], join: latest }", "{ jobs: [a], on: ended }"] {
+        let mut jobs = Jobs::new();
+        let draft = parse_job("c", &format!("after: {after}\ntasks: [{{ name: t, fake: {{}} }}]"));
+        let tried = jobs.cluster.run(draft.clone());
+        let child = jobs.cluster.state.run(tried).job;
+        jobs.run("a", 100, OK);
+        jobs.run("a", 200, BAD);
+        assert_eq!(jobs.logical_dates_of(child).len(), 1, "{after}");
+
+        jobs.cluster.execute(submit(draft, None));
+        jobs.run("a", 300, OK);
+        assert_eq!(jobs.logical_dates_of(child)[1..], [300], "{after}");
+    }
 }
 
 #[test]

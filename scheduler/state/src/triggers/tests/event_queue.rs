@@ -267,3 +267,17 @@ fn full_event_queue_does_not_block_other_jobs() {
     );
     assert!(matches!(cluster.emit("1"), Reply::Emitted { .. }));
 }
+
+#[test]
+fn only_an_applied_job_has_an_event_queue_and_a_poller() {
+    let mut cluster = Cluster::new();
+    let spec = unlimited(|events| events.files = Some(Template::literal("/in/")));
+    let run = cluster.run(spec.clone());
+    let handle = cluster.state.run(run).job;
+    assert!(cluster.state.event_queue(handle).is_none());
+    assert_eq!(cluster.state.index.jobs().len(), 1);
+
+    cluster.execute(submit(spec, None));
+    assert!(cluster.state.event_queue(handle).is_some());
+    assert_eq!(cluster.state.index.jobs().len(), 2);
+}
