@@ -13,7 +13,7 @@ const STEP_BYTES: u64 = 184;
 pub(super) const TASK_BYTES: u64 = 50;
 /// Memory per attempt in bytes, including its usage record.
 pub(super) const ATTEMPT_BYTES: u64 = 110;
-const DONE_TASK_BYTES: u64 = 31;
+pub(super) const DONE_TASK_BYTES: u64 = 31;
 const PARAM_BYTES: u64 = 128;
 /// Additional memory per run and step while the run is unfinished, for queues, timers and the leader's planner.
 const UNFINISHED_RUN_BYTES: u64 = 600;

@@ -9,12 +9,15 @@ use berth_types::command::RetentionUpdate;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{AttemptHandle, RunHandle, RunId, StepHandle, TaskHandle};
-use berth_types::model::{BlobHolder, DoneTask, Retention, RunState, RunSummary, Step, TimeGap, Timer};
+use berth_types::model::{
+    Attempt, AttemptState, BlobHolder, DoneTask, Retention, RunState, RunSummary, Step, Task, TaskState,
+    TimeGap, Timer,
+};
+use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
-use super::history::{Details, RunEnd};
+use super::history::{ATTEMPT_BYTES, DONE_TASK_BYTES, Details, RunEnd, TASK_BYTES};
 use super::job::control::purge_deleted_job;
-use super::results::item_upstream_steps;
 use super::run::spend_on_steps;
 use super::specs::release_spec;
 use super::tables;
@@ -211,33 +214,17 @@ pub(crate) fn compact_step(cx: &mut Change<'_>, handle: StepHandle, from: u32) {
     if !is_due || record.compacting {
         return;
     }
-    let has_failures = record.step_handles().any(|step| cx.state.step(step).failed > 0);
     let mut done = 0;
     for index in from..opened {
         if !cx.try_spend() {
             cx.arm(cx.now, Timer::CompactArray { step: handle, from: index });
             break;
         }
-        if has_failures && may_repeat_item(cx, handle, index) {
-            continue;
-        }
         let task = cx.state.step(handle).task(index);
         done += u32::from(compact_task(cx, run, task));
     }
     tables::steps::update(cx.state, handle, |step| step.done += done);
     recount_details(cx, run);
-}
-
-/// Returns true if a retry may need the record of a successful task, because its item may have failed upstream. Failed
-/// tasks keep their records, so this holds for everything downstream of them.
-fn may_repeat_item(cx: &mut Change<'_>, handle: StepHandle, index: u32) -> bool {
-    cx.spend_on_reads(cx.state.task_spec(cx.state.step(handle)).flow.after_each.len());
-    item_upstream_steps(cx.state, cx.state.step(handle)).any(|upstream| {
-        // The records of an entry are never compacted.
-        index < upstream.opened
-            && !cx.state.task_spec(upstream).is_entry()
-            && cx.state.tables.tasks().get(upstream.task(index)).is_some()
-    })
 }
 
 /// Recomputes the size of a finished run's detailed records, unless the run is being compacted.
@@ -267,6 +254,48 @@ fn compact_task(cx: &mut Change<'_>, run: RunHandle, handle: TaskHandle) -> bool
     tables::preemptions::remove(cx.state, &attempt);
     tables::done_tasks::insert(cx.state, handle, done);
     true
+}
+
+/// Rebuilds the records of a compacted task, as far as they are known.
+pub(super) fn expand_done_task(state: &State, handle: StepHandle, index: u32) -> Option<(Task, Attempt)> {
+    let step = state.step(handle);
+    let done = state.done_task(step, index)?;
+    let (started, ended) = done.time_range(state.run(step.run));
+    let task = Task::new(handle, index, TaskState::Ended(EndReason::Succeeded));
+    let attempt = Attempt {
+        task: step.task(index),
+        number: 1,
+        node: done.node,
+        class: state.step_class(step),
+        stop_after_s: 0,
+        previous: None.into(),
+        placed: started,
+        started: Some(started),
+        state: AttemptState::Ended { reason: EndReason::Succeeded, at: ended },
+    };
+    Some((Task { attempts: 1, latest: done.attempt, ..task }, attempt))
+}
+
+/// Gives a task its full records back if it was compacted, so that a retry or a mark can change its result.
+pub(super) fn restore_task(cx: &mut Change<'_>, step: StepHandle, index: u32) {
+    let handle = cx.state.step(step).task(index);
+    let Some(done) = cx.state.tables.done_tasks().get(handle).copied() else { return };
+    let (task, attempt) = expand_done_task(cx.state, step, index).expect("the task has a compact record");
+
+    tables::done_tasks::remove(cx.state, handle);
+    tables::tasks::insert(cx.state, handle, task);
+    tables::attempts::insert(cx.state, done.attempt, attempt);
+    if !done.usage().is_unknown() {
+        tables::usages::insert(cx.state, done.attempt, done.usage());
+    }
+    tables::steps::update(cx.state, step, |step| step.done -= 1);
+
+    // A finished run is charged for all of its records when it restarts.
+    let run = cx.state.run(cx.state.step(step).run);
+    if RunEnd::of(run).is_none() {
+        let tenant = cx.state.job(run.job).tenant;
+        cx.state.index.charge(tenant, TASK_BYTES + ATTEMPT_BYTES - DONE_TASK_BYTES);
+    }
 }
 
 impl State {

@@ -32,8 +32,8 @@ use super::groups::limiting_exit;
 use super::history::RunEnd;
 use super::images::expire_pins;
 use super::outcomes::record::{is_outcome, record_run};
-use super::results::has_rejection;
-use super::retention::recount_details;
+use super::results::{has_rejection, item_end_reason};
+use super::retention::{recount_details, restore_task};
 use super::run::flow::{item_dependents_of, release_all_items, set_awaits_condition};
 use super::run::timeout::is_timed_out;
 use super::run::{check_run_capacity, spend_on_steps};
@@ -214,15 +214,14 @@ fn restart_run(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, automatic: b
 
 /// Lets the finished tasks with these indexes wait again, and reopens their step if it has finished.
 fn repeat_items(cx: &mut Change<'_>, handle: StepHandle, indexes: &BTreeSet<u32>) {
-    let run = tables::steps::update(cx.state, handle, |step| {
+    tables::steps::update(cx.state, handle, |step| {
         step.state = StepState::Open;
         step.tolerated = false;
         (step.missing_on, step.missing_everywhere) = (None, false);
-        step.run
     });
     for index in indexes {
         let task = cx.state.step(handle).task(*index);
-        discard_result(cx, run, task);
+        discard_result(cx, handle, *index);
         requeue_task(cx, task);
     }
     cx.state.index.requeue(&cx.state.tables, handle);
@@ -230,7 +229,11 @@ fn repeat_items(cx: &mut Change<'_>, handle: StepHandle, indexes: &BTreeSet<u32>
 }
 
 /// Removes the result of a finished task from its step's counters, and deletes its outputs.
-fn discard_result(cx: &mut Change<'_>, run: RunHandle, handle: TaskHandle) {
+fn discard_result(cx: &mut Change<'_>, step: StepHandle, index: u32) {
+    restore_task(cx, step, index);
+
+    let run = cx.state.step(step).run;
+    let handle = cx.state.step(step).task(index);
     let task = cx.state.task(handle).clone();
     if let TaskState::Ended(reason) = task.state {
         tables::steps::update(cx.state, task.step, |step| step.remove_result(&reason));
@@ -363,13 +366,11 @@ fn repeat_item_downstream(cx: &mut Change<'_>, origin: StepHandle, index: u32) {
         if step.state != StepState::Open || index >= step.opened {
             continue;
         }
-        let run = step.run;
         let task = step.task(index);
-        let state = cx.state.tables.tasks().get(task).map(|task| &task.state);
-        if !matches!(state, Some(TaskState::Ended(reason)) if !reason.is_failure()) {
+        if item_end_reason(cx.state, step, index).is_none_or(EndReason::is_failure) {
             continue;
         }
-        discard_result(cx, run, task);
+        discard_result(cx, handle, index);
         requeue_task(cx, task);
         cx.spend_saturating(1);
         pending.extend(item_dependents_of(cx, handle));

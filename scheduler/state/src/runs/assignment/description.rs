@@ -1,15 +1,14 @@
 //! Renders what an attempt runs for display. The state machine cannot decrypt secrets, so they stay references.
 
 use berth_types::assignment::Program;
-use berth_types::id::{AttemptHandle, ClassHandle, StepHandle};
+use berth_types::id::{AttemptHandle, StepHandle};
 use berth_types::job_spec::template::{Piece, Template};
 use berth_types::job_spec::{ProgramSpec, PythonEntry};
-use berth_types::model::{Attempt, AttemptState, Task, TaskState};
-use berth_types::reason::EndReason;
 
 use super::context::LaunchContext;
 use super::{DateFormatter, Error};
 use crate::State;
+use crate::runs::retention::expand_done_task;
 
 /// The templates of a task, rendered for one attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -39,26 +38,6 @@ pub fn describe(
     }
     let (task, attempt) = expand_done_task(state, step, index).ok_or(Error::Deleted)?;
     LaunchContext::of_task(state, &task, &attempt, format_date).describe()
-}
-
-/// Rebuilds as much of a compacted task's records as templates can refer to.
-fn expand_done_task(state: &State, handle: StepHandle, index: u32) -> Option<(Task, Attempt)> {
-    let step = state.step(handle);
-    let done = state.done_task(step, index)?;
-    let (started, ended) = done.time_range(state.run(step.run));
-    let task = Task::new(handle, index, TaskState::Ended(EndReason::Succeeded));
-    let attempt = Attempt {
-        task: step.task(index),
-        number: 1,
-        node: done.node,
-        class: ClassHandle(0),
-        stop_after_s: 0,
-        previous: None.into(),
-        placed: started,
-        started: Some(started),
-        state: AttemptState::Ended { reason: EndReason::Succeeded, at: ended },
-    };
-    Some((task, attempt))
 }
 
 impl LaunchContext<'_> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use berth_types::command::MarkTask;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::id::{RunHandle, StepHandle};
+use berth_types::id::StepHandle;
 use berth_types::job_spec::{StepResult, TaskRole, TaskSpec};
 use berth_types::model::{Mark, Run, Step, StepState, TaskState};
 use berth_types::reason::{EndReason, SkipReason};
@@ -41,7 +41,7 @@ pub(crate) fn mark_task(cx: &mut Change<'_>, request: &MarkTask) -> Result<Reply
         if request.succeeded { halted_steps(cx.state, cx.state.step(step)) } else { BTreeSet::new() };
     let plan = cx.atomically(|cx| {
         match item {
-            Some(index) => mark_item(cx, handle, step, index, reason),
+            Some(index) => mark_item(cx, step, index, reason),
             None => mark_step(cx, step, reason, &request.note),
         }
         let actions = revise_downstream(cx, &run, position, item, &halted)?;
@@ -75,7 +75,8 @@ fn check_markable(
         Some((index, _)) if index >= step.opened => {
             return Err(reject(run, &format!("`{name}` has not started; name the whole task")));
         }
-        Some((index, None)) => return Err(plan::compacted(run, &cx.state.task_spec(step).name, index)),
+        // Only successful tasks are compacted.
+        Some((_, None)) => request.succeeded,
         Some((_, Some(task))) => match &task.state {
             TaskState::Ended(reason) if request.succeeded => reason.is_success(),
             TaskState::Ended(reason) => reason.is_failure(),
@@ -85,17 +86,6 @@ fn check_markable(
     if has_that_result {
         let result = if request.succeeded { "succeeded" } else { "failed" };
         return Err(Rejection::Invalid(format!("task `{name}` has already {result}")));
-    }
-    let follows_items = |step: &&Step| !cx.state.task_spec(step).flow.after_each.is_empty();
-    let mut followers = run.step_handles().map(|step| cx.state.step(step)).filter(follows_items);
-    let is_compacted = |index| {
-        followers
-            .find(|step| index < step.opened && cx.state.tables.tasks().get(step.task(index)).is_none())
-            .map(|step| (step, index))
-    };
-    // A retry could not repeat the item there.
-    if let Some((follower, index)) = item.filter(|_| !request.succeeded).and_then(is_compacted) {
-        return Err(plan::compacted(run, &cx.state.task_spec(follower).name, index));
     }
     // An attempt that was recovered after a restore shows that the approval was given.
     if cx.is_adopting {
@@ -129,9 +119,9 @@ fn mark_step(cx: &mut Change<'_>, handle: StepHandle, reason: EndReason, note: &
     });
 }
 
-fn mark_item(cx: &mut Change<'_>, run: RunHandle, handle: StepHandle, index: u32, reason: EndReason) {
+fn mark_item(cx: &mut Change<'_>, handle: StepHandle, index: u32, reason: EndReason) {
     let task = cx.state.step(handle).task(index);
-    discard_result(cx, run, task);
+    discard_result(cx, handle, index);
     tables::tasks::update(cx.state, task, |task| task.state = TaskState::Ended(reason.clone()));
     tables::steps::update(cx.state, handle, |step| step.add_result(&reason));
     let step = cx.state.step(handle);
@@ -238,7 +228,7 @@ fn revise_exit(
         Some(index)
             if finished.len() == 1 && !awaits_members && decide_item(cx.state, exit, index).is_some() =>
         {
-            mark_item(cx, exit.run, handle, index, group_result(cx.state, exit, Some(index)));
+            mark_item(cx, handle, index, group_result(cx.state, exit, Some(index)));
             changes.insert(position, Some(index));
             Ok(StepAction::Keep)
         }

@@ -434,24 +434,17 @@ impl<'a> ItemScan<'a> {
         let mut ended = BTreeSet::new();
         for index in indexes.into_iter().filter(|index| *index < step.opened) {
             match self.state.tables.tasks().get(step.task(index)).map(|task| &task.state) {
-                Some(TaskState::Ended(EndReason::Succeeded)) if !may_repeat_success => {
+                // A task without a full record has succeeded and was compacted.
+                Some(TaskState::Ended(EndReason::Succeeded)) | None if !may_repeat_success => {
                     return Err(needs_confirmation(self.run, spec, APPEND_AGAIN));
                 }
-                Some(TaskState::Ended(_)) => ended.extend([index]),
+                Some(TaskState::Ended(_)) | None => ended.extend([index]),
                 Some(TaskState::Blocked(BlockedOn::Upstream)) => {}
                 Some(_) => return Err(still_running(self.run, &format!("{name}[{index}]"))),
-                None => return Err(compacted(self.run, name, index)),
             }
         }
         Ok(if ended.is_empty() { StepAction::Keep } else { StepAction::Items(ended) })
     }
-}
-
-pub(super) fn compacted(run: &Run, task: &str, index: u32) -> Rejection {
-    reject(
-        run,
-        &format!("`{task}[{index}]` has succeeded and only a summary of it remains; name the whole task"),
-    )
 }
 
 fn appends_rows(task: &TaskSpec) -> bool {

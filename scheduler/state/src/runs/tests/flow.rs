@@ -392,11 +392,34 @@ fn retry_repeats_one_item_through_handlers_even_after_compaction() {
     );
     assert!(run.drain(&["load1"]).contains(&"alert1".to_owned()));
     run.compact_arrays();
-    assert_eq!(run.step(4).done, 1);
+    assert_eq!(run.step(4).done, run.step(4).size);
     run.retry(None);
     assert_eq!(run.drain(&[]), ["load1", "clean1", "log1"]);
     assert_eq!((run.result(), run.step(2).state), (Some(OK), Skipped));
     assert_eq!(run.cluster.state.outputs_of(run.step(2)).count(), 0);
+}
+
+#[test]
+fn compacted_item_can_be_retried_or_marked() {
+    for is_marked in [false, true] {
+        let mut run = Scenario::parse(
+            "tasks: [{ name: g, count: 2, tasks: [{ name: a, FAKE }, { name: b, after: [a], FAKE }] }]",
+        );
+        run.drain(&[]);
+        run.compact_arrays();
+        assert_eq!(run.cluster.state.tables().done_tasks().len(), 4);
+        assert_ne!(run.try_mark("g.a[1]", true), Reply::Done);
+
+        if is_marked {
+            assert_eq!(run.try_mark("g.a[1]", false), Reply::Done);
+            run.retry(None);
+        } else {
+            run.retry(Some("g.a[1]"));
+        }
+        assert_eq!(run.drain(&[]), ["a1", "b1"]);
+        assert_eq!(run.result(), Some(OK));
+        assert_eq!(run.cluster.state.tables().done_tasks().len(), 2);
+    }
 }
 
 #[test]

@@ -103,3 +103,28 @@ fn retries_run_with_compacted_tasks() {
     cluster.advance_all();
     assert_eq!(cluster.counts(), (2, 6, 9), "rerun tasks keep their full records");
 }
+
+#[test]
+fn retried_item_keeps_its_compacted_attempt() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n1");
+    let run = cluster.run(test_job("j", vec![TaskSpec { count: Count::Fixed(2), ..test_task("a", &[]) }]));
+    for index in 0..2 {
+        cluster.run_attempt(run, index, node, EndReason::Succeeded);
+    }
+    cluster.sleep(DETAILS_RETENTION_MIN);
+    cluster.advance_all();
+    assert_eq!(cluster.counts(), (2, 0, 0));
+    let first = cluster.state.done_task(cluster.state.step(cluster.step(run, 0)), 1).unwrap().attempt;
+
+    cluster.retry_from(run, &["a[1]"]);
+    cluster.run_attempt(run, 1, node, EndReason::Succeeded);
+    assert_eq!(cluster.result_of(run), Some(EndReason::Succeeded));
+    let second = cluster.state.attempt(cluster.state.task(cluster.task(run, 0, 1)).latest);
+    assert_eq!((second.number, second.previous.get()), (2, Some(first)));
+
+    cluster.restore();
+    cluster.sleep(cluster.state.retention().succeeded);
+    cluster.advance_all();
+    assert_eq!(cluster.counts(), (0, 0, 0));
+}
