@@ -17,6 +17,7 @@ pub mod disk;
 pub mod limits;
 pub mod store;
 pub mod stream;
+pub mod attempts;
 
 pub mod text;
 pub mod level;

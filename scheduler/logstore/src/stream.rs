@@ -37,7 +37,7 @@ impl Stream {
             for row in list::read_reversed(&segment.name.list_path(catalog.dir())).into_iter().flatten() {
                 match row {
                     Row::Chunk(chunk) if chunk.newest_ms < since_ms => break,
-                    Row::Stream { key, start, end, offsets }
+                    Row::Stream { key, start, end, offsets, .. }
                         if Some(key) == stream_key && end <= segment.last.end =>
                     {
                         spans.push(Span { offsets, segment: segment.name.id, chunk: start..end });

@@ -17,6 +17,7 @@ use futures_util::StreamExt;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
+use super::runs::compacted::CompactedRun;
 use super::runs::find_steps;
 use super::runs::list::{FoundRun, find_run_by_prefix};
 use super::{Api, ReplyStream, Subsystems, error_status, invalid, require_leader};
@@ -50,6 +51,18 @@ impl Logs for Api {
             return Err(invalid("stream", "missing"));
         }
         let view = admitted.read(false).await?;
+        let found = find_run_by_prefix(&view.state, &request.run, admitted.scope())?;
+        if let FoundRun::Summary(id) = found {
+            let run = CompactedRun::new(&view.state, id);
+            drop(view);
+
+            // The node's copy is not read, because the secrets to mask in it are no longer known.
+            let catalog = task_logs.segment_source.catalog();
+            let stored = StoredLog::of_compacted(&run, run.find_attempt(&catalog, &request)?);
+            let chunks = stored.read(catalog, request, "", UnavailableReason::Compacted).await?;
+            return Ok(Response::new(Box::pin(chunks.take_until(admitted.revoked()))));
+        }
+
         let task = v1::TaskRef {
             run: request.run.clone(),
             tenant: request.tenant.clone(),

@@ -1,6 +1,7 @@
 //! The `Runs` service: reads, lists, watches, cancels and retries runs.
 
 mod approval;
+pub(super) mod compacted;
 pub(super) mod list;
 mod watch;
 
@@ -23,6 +24,7 @@ use super::{
     Api, ReplyStream, allowed_tenants, error_status, invalid, pagination, parse_idempotency_key, render,
 };
 use crate::auth::{Resource, Scope};
+use compacted::CompactedRun;
 use list::{Cursor, FoundRun, RunFilter, find_run_by_prefix};
 use watch::Selection;
 
@@ -73,12 +75,13 @@ impl Runs for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
-        let FoundRun::Detailed(run) = find_run_by_prefix(state, &request.run, admitted.scope())? else {
-            let reply = v1::ListTasksReply { as_of_index: view.applied.index, ..Default::default() };
-            return Ok(Response::new(reply));
+        let (tasks, next_page_token) = match find_run_by_prefix(state, &request.run, admitted.scope())? {
+            FoundRun::Detailed(run) => task_page(state, &find_steps(state, run, &request.task)?, &request),
+            FoundRun::Summary(id) => {
+                let catalog = admitted.server.task_logs.segment_source.catalog();
+                CompactedRun::new(state, id).task_page(&catalog, &request)?
+            }
         };
-        let steps = find_steps(state, run, &request.task)?;
-        let (tasks, next_page_token) = task_page(state, &steps, &request);
         Ok(Response::new(v1::ListTasksReply { tasks, next_page_token, as_of_index: view.applied.index }))
     }
 

@@ -97,6 +97,12 @@ impl Logs {
         let run = named.into_run(&client).await?;
         (self.task, self.index) =
             task_name::resolve(&client, &run.id, self.task.as_deref(), self.index).await?;
+        if run.compacted {
+            self.follow = false;
+            self.show_all(session, &client, &run).await?;
+            return Ok(Exit::Ok);
+        }
+
         let step = self.step(&run)?;
         let is_single = step.is_some_and(|step| !step.array || self.index.is_some());
         if is_single && let Some(failure) = self.refer_to_child(&run) {
@@ -111,7 +117,7 @@ impl Logs {
                 let printer = self.printer(session, &step.name, index);
                 printer.print(&client, self.query(&run.id, &step.name, index, self.attempt)).await?;
             }
-            _ => self.show_all(session, &client, &run, step).await?,
+            _ => self.show_all(session, &client, &run).await?,
         }
         Ok(Exit::Ok)
     }
@@ -120,11 +126,6 @@ impl Logs {
     fn step<'a>(&self, run: &'a RunView) -> Result<Option<&'a StepView>, Failure> {
         let names = || run.steps.iter().map(|step| step.name.as_str()).collect::<Vec<_>>().join(", ");
         match (&self.task, run.steps.as_slice()) {
-            (_, []) if is_finished(run) => Err(Failure::new(
-                Exit::NotFound,
-                Code::LogsUnavailable,
-                "this run has been compacted to a summary, and its logs are no longer available",
-            )),
             (None, [only]) => self.check_index(only),
             (None, _) if self.index.is_none() && self.attempt.is_none() => Ok(None),
             (None, _) => {
@@ -168,15 +169,9 @@ impl Logs {
         }
     }
 
-    /// Prints the logs of every task that has run, in sequence.
-    async fn show_all(
-        &self,
-        session: &Session,
-        client: &Client,
-        run: &RunView,
-        step: Option<&StepView>,
-    ) -> Result<(), Failure> {
-        let filter = TaskFilter { task: step.map(|step| step.name.clone()), ..TaskFilter::default() };
+    /// Prints the logs of every selected task that has run, in sequence.
+    async fn show_all(&self, session: &Session, client: &Client, run: &RunView) -> Result<(), Failure> {
+        let filter = TaskFilter { task: self.task.clone(), index: self.index, ..TaskFilter::default() };
         let tasks: Vec<TaskView> = client.tasks(&run.id, filter).take(TASKS_MAX + 1).try_collect().await?;
         if tasks.len() > TASKS_MAX {
             let message = format!("more than {TASKS_MAX} tasks match");
@@ -187,7 +182,9 @@ impl Logs {
             if let Some(failure) = self.refer_to_child(run) {
                 return Err(failure);
             }
-            let message = if is_finished(run) {
+            let message = if run.compacted {
+                "the run has been compacted, and no stored logs match: they have expired, or no such task wrote any"
+            } else if is_finished(run) {
                 "none of the run's tasks ran on a node"
             } else {
                 "none of the run's tasks has started yet"

@@ -61,6 +61,13 @@ async fn find_index(client: &Client, run: &str, name: &str, item: &str) -> Resul
             return Err(Failure::usage(message).help("select the task by its index"));
         }
     }
+    if found.is_none() && number.is_none() && client.run(run).await?.compacted {
+        let message =
+            format!("cannot find {name}[{item}]: a compacted run no longer has the values of its items");
+        return Err(
+            Failure::new(Exit::NotFound, None, message).help(format!("use an index, as in `{name}[0]`"))
+        );
+    }
     found.or(number).ok_or_else(|| {
         Failure::new(Exit::NotFound, None, format!("task {name}[{item}] not found"))
             .help(format!("berth run show {run} --tasks"))

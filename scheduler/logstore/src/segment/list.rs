@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::chunk::{Chunk, Fragment, Weight};
+use crate::chunk::{Chunk, Fragment, Source, Weight};
 
 const ROW_BYTES: usize = 40;
 /// The sentinel stream key that marks a row as describing a chunk rather than a stream.
@@ -40,7 +40,40 @@ pub(crate) enum Row {
         start: u32,
         end: u32,
         offsets: Range<u64>,
+        task: TaskTag,
     },
+}
+
+/// Short hashes of the task that wrote a stream. They rule out most chunks when the stream's key is not known. Tags
+/// can collide, so readers also compare the sources in the chunk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct TaskTag(u64);
+
+impl TaskTag {
+    const RUN_BITS: u64 = 0xffff_ffff << 32;
+    const NAME_BITS: u64 = 0xffff << 16;
+    const INDEX_BITS: u64 = 0xffff;
+
+    fn new(run: &str, name: &str, index: u32) -> TaskTag {
+        let hash = |text: &str| {
+            text.bytes().fold(0u64, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()))
+        };
+        let name = (hash(name) << 16) & TaskTag::NAME_BITS;
+        TaskTag((hash(run) << 32) | name | (u64::from(index) & TaskTag::INDEX_BITS))
+    }
+
+    /// Returns a test for the tags of a run's tasks. `None` stands for any name or index.
+    pub(crate) fn matcher(
+        run: &str,
+        name: Option<&str>,
+        index: Option<u32>,
+    ) -> impl Fn(TaskTag) -> bool + use<> {
+        let wanted = TaskTag::new(run, name.unwrap_or_default(), index.unwrap_or(0));
+        let name_bits = if name.is_some() { TaskTag::NAME_BITS } else { 0 };
+        let index_bits = if index.is_some() { TaskTag::INDEX_BITS } else { 0 };
+        let mask = TaskTag::RUN_BITS | name_bits | index_bits;
+        move |tag: TaskTag| (tag.0 & mask) == (wanted.0 & mask)
+    }
 }
 
 impl Row {
@@ -50,8 +83,8 @@ impl Row {
             Row::Chunk(ChunkEntry { start, end, weight, newest_ms, oldest_ms }) => {
                 [CHUNK_KEY, position(start, end), weight, newest_ms, oldest_ms]
             }
-            Row::Stream { key, start, end, ref offsets } => {
-                [key, position(start, end), offsets.start, offsets.end, 0]
+            Row::Stream { key, start, end, ref offsets, task } => {
+                [key, position(start, end), offsets.start, offsets.end, task.0]
             }
         };
         to.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
@@ -59,13 +92,15 @@ impl Row {
 
     #[expect(clippy::cast_possible_truncation, reason = "the second integer packs two u32s")]
     fn read(bytes: &[u8; ROW_BYTES]) -> Row {
-        let [key, position, third, fourth, oldest_ms] =
+        let [key, position, third, fourth, fifth] =
             std::array::from_fn(|at| u64::from_le_bytes(bytes.as_chunks().0[at]));
         let start = (position >> 32) as u32;
         let end = position as u32;
         match key {
-            CHUNK_KEY => Row::Chunk(ChunkEntry { start, end, weight: third, newest_ms: fourth, oldest_ms }),
-            key => Row::Stream { key, start, end, offsets: third..fourth },
+            CHUNK_KEY => {
+                Row::Chunk(ChunkEntry { start, end, weight: third, newest_ms: fourth, oldest_ms: fifth })
+            }
+            key => Row::Stream { key, start, end, offsets: third..fourth, task: TaskTag(fifth) },
         }
     }
 
@@ -87,14 +122,15 @@ pub(crate) fn add(
 ) -> io::Result<ChunkEntry> {
     let start = last.end;
     let end = u32::try_from(last.end as usize + compressed_len).map_err(io::Error::other)?;
-    let mut streams: BTreeMap<u64, Range<u64>> = BTreeMap::new();
+    let mut streams: BTreeMap<u64, (Range<u64>, &Source)> = BTreeMap::new();
     for fragment in &chunk.fragments {
         let Some(key) = fragment.source.stream_key() else { continue };
-        let offsets = streams.entry(key).or_insert(fragment.offset..fragment.end());
+        let (offsets, _) = streams.entry(key).or_insert((fragment.offset..fragment.end(), &fragment.source));
         *offsets = offsets.start.min(fragment.offset)..offsets.end.max(fragment.end());
     }
-    for (key, offsets) in streams {
-        Row::Stream { key, start, end, offsets }.write(rows);
+    for (key, (offsets, source)) in streams {
+        let task = TaskTag::new(&source.run, &source.task, source.index.unwrap_or(0));
+        Row::Stream { key, start, end, offsets, task }.write(rows);
     }
     let weight = last.weight + chunk.fragments.iter().map(Fragment::weight).sum::<Weight>();
     let newest_ms = chunk.fragments.iter().map(|fragment| fragment.time_ms).fold(last.newest_ms, u64::max);

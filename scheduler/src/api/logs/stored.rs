@@ -15,6 +15,7 @@ use futures_util::{StreamExt, stream};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
+use crate::api::runs::compacted::CompactedRun;
 use crate::api::{ReplyStream, error_status};
 use crate::logs::segments::SegmentSource;
 
@@ -30,6 +31,8 @@ pub(super) enum UnavailableReason {
     Removed,
     /// The node no longer has the attempt's directory.
     Deleted,
+    /// Only a summary of the run remains.
+    Compacted,
 }
 
 /// Metadata for reading an attempt's log from the store.
@@ -73,6 +76,23 @@ impl StoredLog {
         }
     }
 
+    pub(super) fn of_compacted(run: &CompactedRun, source: Source) -> StoredLog {
+        StoredLog {
+            tenant: run.tenant.clone(),
+            attempt: AttemptHandle(source.attempt_handle),
+            locator: v1::LogLocator {
+                run: source.run,
+                task: source.task,
+                index: source.index.unwrap_or(0),
+                attempt: source.attempt,
+                ..Default::default()
+            },
+            run_created_ms: run.created_ms,
+            is_finished: true,
+            is_node_ready: false,
+        }
+    }
+
     pub(super) async fn read(
         self,
         catalog: Catalog,
@@ -84,6 +104,7 @@ impl StoredLog {
             UnavailableReason::Disconnected => format!("node `{node}`, which has the logs, is not connected"),
             UnavailableReason::Removed => "the node that had the logs was removed".to_owned(),
             UnavailableReason::Deleted => "the node has no logs for this attempt".to_owned(),
+            UnavailableReason::Compacted => "the run was compacted".to_owned(),
         };
         let may_grow = !self.is_finished || (reason == UnavailableReason::Disconnected && self.is_node_ready);
         spawn_blocking(move || self.open(&catalog, &request, &message, may_grow))
@@ -217,5 +238,61 @@ impl StreamCursor {
 
     fn chunk(&self, offset: u64, piece: Piece) -> v1::LogChunk {
         v1::LogChunk { locator: Some(self.locator.clone()), offset, piece: Some(piece), written_ms: 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_logstore::chunk::{Chunk, Fragment};
+    use berth_logstore::limits::Limits;
+    use berth_logstore::segment::RetentionGroup;
+    use berth_logstore::store::Store;
+    use berth_state::testing::Cluster;
+    use berth_types::fixtures::{test_job, test_task};
+    use berth_types::reason::EndReason;
+
+    use super::*;
+
+    #[test]
+    fn lists_and_reads_the_logs_of_a_compacted_run() {
+        let mut cluster = Cluster::new();
+        let node = cluster.node("n1");
+        let run = cluster.run(test_job("j", vec![test_task("load", &[])]));
+        let id = cluster.state.run(run).id;
+        let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+        cluster.end(attempt, EndReason::Succeeded);
+        cluster.sleep(cluster.state.retention().succeeded);
+        cluster.advance_all();
+        let run = CompactedRun::new(&cluster.state, id);
+
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path(), Limits::default()).unwrap();
+        for (attempt_handle, task, attempt) in [(0, "load", 1), (1, "check", 1), (2, "load", 2)] {
+            let source = Source {
+                run: id.to_string(),
+                task: task.into(),
+                attempt,
+                attempt_handle,
+                ..Source::default()
+            };
+            let text = format!("{task} {attempt}").into_bytes();
+            let fragment = Fragment { source, text, time_ms: run.created_ms, ..Fragment::default() };
+            store.add(&RetentionGroup::Output("default".into()), Chunk::batch([fragment]), 0).unwrap();
+        }
+        let catalog = store.catalog();
+
+        let (tasks, _) = run.task_page(catalog, &v1::ListTasksRequest::default()).unwrap();
+        let listed: Vec<_> = tasks.iter().map(|task| (task.name.as_str(), task.attempts.len())).collect();
+        assert_eq!(listed, [("load", 2), ("check", 1)]);
+
+        let read = |task: &str, attempt: u32| -> Option<Piece> {
+            let request = v1::ReadLogsRequest { task: task.into(), attempt, ..Default::default() };
+            let stored = StoredLog::of_compacted(&run, run.find_attempt(catalog, &request).ok()?);
+            stored.cursor(catalog, LogStream::Stdout, &request).step().pop()?.piece
+        };
+        assert_eq!(read("load", 0), Some(Piece::Data("load 2".into())));
+        assert_eq!(read("load", 1), Some(Piece::Data("load 1".into())));
+        assert_eq!(read("load", 3), None);
+        assert_eq!(read("", 0), None);
     }
 }

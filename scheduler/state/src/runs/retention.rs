@@ -29,6 +29,8 @@ use crate::{State, cluster, hooks, store};
 pub(crate) const DETAILS_RETENTION_MIN: Millis = Millis::from_secs(60);
 /// Retention of a run summary, measured from the end of the run.
 pub(crate) const SUMMARY_RETENTION: Millis = Millis::from_secs(90 * 24 * 3600);
+/// Stepping over this many keys of an index costs about as much as reading one record.
+const KEYS_PER_READ: usize = 8;
 
 /// Updates the retention settings for finished runs. Fields that are `None` are left unchanged.
 pub(crate) fn set_retention(cx: &mut Change<'_>, change: RetentionUpdate) -> Result<Reply, Rejection> {
@@ -171,7 +173,9 @@ fn store_summary(cx: &mut Change<'_>, id: RunId, summary: RunSummary) {
     let ended = summary.ended;
     tables::summaries::insert(cx.state, id, summary);
     cx.arm(ended + SUMMARY_RETENTION, Timer::ExpireRun(id));
-    let surplus = cx.state.index.summaries_of(job).count().saturating_sub(cx.state.limits.summaries_per_job);
+    let count = cx.state.index.summaries_of(job).count();
+    cx.spend_on_reads(count / KEYS_PER_READ);
+    let surplus = count.saturating_sub(cx.state.limits.summaries_per_job);
     let oldest: Vec<RunId> = cx.state.index.summaries_of(job).take(surplus).collect();
     for id in oldest {
         delete_summary(cx, id);

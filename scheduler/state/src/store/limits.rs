@@ -40,7 +40,8 @@ impl Limits {
         queued_requests: 250_000,
         link_transitions: 200_000,
         array: COUNT_MAX,
-        summaries_per_job: 100,
+        // This covers an hourly job for the 30 days that logs are kept, with room for manual runs.
+        summaries_per_job: 1_000,
         // This covers one day of a schedule that fires every minute.
         outcomes_per_job: 1_500,
         outcomes_per_upstream_job: 2 * Interval::TIMES_MAX,

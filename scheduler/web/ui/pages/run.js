@@ -1,4 +1,4 @@
-import { api, request } from "../api.js";
+import { api, path, request } from "../api.js";
 import { Action } from "../components/action.js";
 import { Card, Empty, Heading, Loaded, Properties, SegmentedControl } from "../components/basics.js";
 import { Graph } from "../components/graph.js";
@@ -22,6 +22,7 @@ export function Run({ parts, query }) {
   const run = live.data;
   if (!run) return html`<${Heading} title="Run" /><${Loaded} from=${live} />`;
   const section = run.instance ? html`<a href="/services">Services</a>` : html`<a href="/runs">Runs</a>`;
+  const logs = html`<a href=${path(["search"], { q: `run:${run.id} kind:log` })}>Show logs</a>`;
   const breadcrumbs = html`${section} / <${JobName} tenant=${run.tenant} job=${run.job} />`;
   return html`
     <${Heading} title="${run.instance ?? run.job} ${shortId(run.id)}" breadcrumbs=${breadcrumbs} state=${run.status}>
@@ -33,7 +34,9 @@ export function Run({ parts, query }) {
     ${
       run.steps.length
         ? html`<${Details} run=${run} query=${query} />`
-        : html`<${Card}><${Empty} text="This run was compacted to a summary: ${run.reason?.text ?? run.state}." /><//>`
+        : html`<${Card} title="Tasks" tools=${logs}>
+            <${Empty} text="This run was compacted to a summary: ${run.reason?.text ?? run.state}." />
+          <//>`
     }`;
 }
 

@@ -12,6 +12,7 @@ from . import _runs
 from ._errors import LogsUnavailable, NotFound
 from ._pool import Pool
 from .v1 import logs_pb2 as wire
+from .v1.runs_pb2 import TASK_STATE_ENDED
 
 _ATTEMPTS_MAX = 32
 """Maximum number of attempts that are read concurrently."""
@@ -95,7 +96,7 @@ class LogReader:
             async for task in _runs.tasks(self._pool, run.id, self._task, with_outputs=False):
                 for attempt in task.attempts:
                     line = LogLine(task.name, task.index if task.array else None, attempt.number, "berth", "")
-                    if attempt.HasField("started_ms") and line not in seen:
+                    if (run.view.compacted or attempt.HasField("started_ms")) and line not in seen:
                         seen.add(line)
                         delay_s = _POLL_INTERVAL_S
                         yield line
@@ -159,6 +160,6 @@ class LogReader:
 
     async def _is_running(self, source: LogLine) -> bool:
         async for task in _runs.tasks(self._pool, self._run, source.task, with_outputs=False):
-            if task.index == (source.index or 0):
+            if task.index == (source.index or 0) and task.state != TASK_STATE_ENDED:
                 return any(a.number == source.attempt and not a.HasField("ended_ms") for a in task.attempts)
         return False

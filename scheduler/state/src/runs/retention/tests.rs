@@ -45,7 +45,9 @@ fn finished_run_is_compacted_to_summary_then_deleted() {
 fn job_retains_newest_summaries_up_to_limit() {
     let mut cluster = Cluster::new();
     let mut first = None;
-    let limit = cluster.state.limits.summaries_per_job;
+    assert!(cluster.state.limits.summaries_per_job > 31 * 24, "a month of hourly runs must fit");
+    let limit = 20;
+    cluster.state.limits.summaries_per_job = limit;
     for _ in 0..limit + 5 {
         let run = cluster.run(test_job("j", vec![test_task("a", &[])]));
         first.get_or_insert(cluster.state.run(run).id);

@@ -1,0 +1,105 @@
+//! The tasks of a compacted run, as far as the log store knows them (`docs/adr/0182`).
+
+use std::collections::BTreeMap;
+
+use berth_logstore::attempts::AttemptFilter;
+use berth_logstore::catalog::Catalog;
+use berth_logstore::chunk::Source;
+use berth_proto::v1::{self, ErrorCode};
+use berth_state::State;
+use berth_types::id::RunId;
+use tonic::Status;
+
+use crate::api::{error_status, pagination};
+
+/// Maximum number of log streams that one request examines. An attempt has two.
+const STREAMS_MAX: usize = 10_000;
+
+/// What identifies the logs of a run of which only a summary remains.
+#[derive(Debug)]
+pub(in crate::api) struct CompactedRun {
+    id: String,
+    pub(in crate::api) tenant: String,
+    pub(in crate::api) created_ms: u64,
+}
+
+impl CompactedRun {
+    pub(in crate::api) fn new(state: &State, id: RunId) -> CompactedRun {
+        let summary = state.tables().summaries().get(&id).expect("the summary was just looked up");
+        let tenant = state.tenant(state.job(summary.job).tenant).name.clone();
+        CompactedRun { id: id.to_string(), tenant, created_ms: summary.created.0 }
+    }
+
+    /// Finds the attempt whose log a request refers to.
+    pub(in crate::api) fn find_attempt(
+        &self,
+        catalog: &Catalog,
+        request: &v1::ReadLogsRequest,
+    ) -> Result<Source, Status> {
+        let attempts = self.attempts(catalog, &request.task, Some(request.index))?;
+        if let Some(other) = attempts.iter().find(|source| source.task != attempts[0].task) {
+            let message = format!("the run has several tasks; specify one, such as `{}`", other.task);
+            return Err(error_status(ErrorCode::UnknownTask, message));
+        }
+
+        let found =
+            attempts.into_iter().rfind(|source| request.attempt == 0 || request.attempt == source.attempt);
+        let message = "the run was compacted, and no output of this attempt is stored on the servers";
+        found.ok_or_else(|| error_status(ErrorCode::LogsUnavailable, message))
+    }
+
+    /// Returns a page of the tasks that have stored logs, in order of placement, and the next page token.
+    pub(in crate::api) fn task_page(
+        &self,
+        catalog: &Catalog,
+        request: &v1::ListTasksRequest,
+    ) -> Result<(Vec<v1::TaskView>, String), Status> {
+        // The results and outputs of the tasks are gone.
+        let ended = i32::from(v1::TaskState::Ended);
+        let wants_ended = request.states.is_empty() || request.states.contains(&ended);
+        if request.with_outputs || request.failed_only || !wants_ended {
+            return Ok((Vec::new(), String::new()));
+        }
+
+        let mut tasks: Vec<v1::TaskView> = Vec::new();
+        let mut positions = BTreeMap::new();
+        for source in self.attempts(catalog, &request.task, request.index)? {
+            let position = *positions.entry((source.task.clone(), source.index)).or_insert(tasks.len());
+            if position == tasks.len() {
+                tasks.push(v1::TaskView {
+                    name: source.task,
+                    index: source.index.unwrap_or(0),
+                    array: source.index.is_some(),
+                    state: ended,
+                    ..Default::default()
+                });
+            }
+            tasks[position].attempts.push(v1::AttemptView {
+                number: source.attempt,
+                node: source.node,
+                state: v1::AttemptState::Ended.into(),
+                ..Default::default()
+            });
+        }
+        if request.skip_arrays {
+            tasks.retain(|task| !task.array);
+        }
+
+        let first: usize = request.page_token.parse().unwrap_or(0);
+        Ok(pagination::paginate(
+            first..tasks.len(),
+            pagination::size(request.page_size),
+            |position| tasks[*position].clone(),
+            usize::to_string,
+        ))
+    }
+
+    /// Returns the stored attempts of a task, or of all tasks if the name is empty.
+    fn attempts(&self, catalog: &Catalog, task: &str, index: Option<u32>) -> Result<Vec<Source>, Status> {
+        let task = (!task.is_empty()).then_some(task);
+        let filter =
+            AttemptFilter { tenant: &self.tenant, run: &self.id, since_ms: self.created_ms, task, index };
+        let message = "cannot list the tasks of a compacted run: too many match; select a task and an index";
+        filter.find(catalog, STREAMS_MAX).ok_or_else(|| error_status(ErrorCode::Invalid, message))
+    }
+}
