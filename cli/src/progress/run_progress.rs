@@ -227,9 +227,13 @@ fn line(step: &StepView, now_ms: u64) -> String {
         return berth_spec::escape(&format!("{}: {state} ({})", step.name, view::why(step, now_ms)));
     }
     let mut counts = vec![format!("{} done", view::done(step))];
-    for (n, word) in
-        [(step.live, "running"), (step.ready, "ready"), (step.backoff, "to retry"), (step.failed, "failed")]
-    {
+    for (n, word) in [
+        (step.live, "running"),
+        (step.ready, "ready"),
+        (step.backoff, "to retry"),
+        (step.failed, "failed"),
+        (step.not_run, "not run"),
+    ] {
         if n > 0 {
             counts.push(format!("{n} {word}"));
         }

@@ -105,9 +105,7 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         text.push_str(&failure(failed));
         after_lines = failed.lines.is_some();
     }
-    // Items that an upstream failure has stopped are not listed as failed tasks.
-    let stopped = run.steps.iter().filter(|step| failed_upstream(step)).map(|step| u64::from(step.failed));
-    let more = run.tasks_failed.saturating_sub(failed.len() as u64 + stopped.sum::<u64>());
+    let more = run.tasks_failed.saturating_sub(failed.len() as u64);
     if !failed.is_empty() && more > 0 {
         let id = labels::short_id(&run.id);
         if after_lines {
@@ -163,7 +161,7 @@ pub(crate) fn steps(steps: &[StepView], now_ms: u64) -> String {
             number(step.live),
             number(step.ready),
             number(step.backoff),
-            number(step.failed),
+            failures(step),
             why(step, now_ms),
         ]);
     }
@@ -178,7 +176,7 @@ fn finished_steps(steps: &[StepView], now_ms: u64) -> String {
             if step.array { format!("{}[]", step.name) } else { step.name.clone() },
             step_state(step).to_owned(),
             done(step),
-            if step.failed == 0 { "-".to_owned() } else { step.failed.to_string() },
+            failures(step),
             why(step, now_ms),
         ]);
     }
@@ -189,6 +187,15 @@ fn finished_steps(steps: &[StepView], now_ms: u64) -> String {
 pub(crate) fn done(step: &StepView) -> String {
     let size = step.size.map_or_else(|| "?".to_owned(), |size| size.to_string());
     format!("{}/{size}", step.succeeded)
+}
+
+/// Formats how many of a step's tasks have failed, such as `1 (3 not run)` if the failure has stopped other items.
+fn failures(step: &StepView) -> String {
+    match (step.failed, step.not_run) {
+        (0, _) => "-".to_owned(),
+        (failed, 0) => failed.to_string(),
+        (failed, not_run) => format!("{failed} ({not_run} not run)"),
+    }
 }
 
 /// Returns the state of a step. For an unfinished step, it is derived from the step's tasks.

@@ -342,6 +342,8 @@ pub struct RunSummary {
     pub tasks: u64,
     /// The number of tasks that succeeded.
     pub succeeded: u64,
+    /// The number of tasks that failed or were cancelled, without those that another failure kept from starting.
+    pub failed: u64,
     /// The number of tasks that were skipped, in the steps that opened.
     pub skipped: u64,
     /// The number of tasks whose failure was tolerated.
@@ -360,6 +362,7 @@ canonical!(RunSummary {
     9: succeeded,
     13: skipped,
     14: tolerated,
+    15: failed,
     56: started_by,
 });
 

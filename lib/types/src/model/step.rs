@@ -252,6 +252,12 @@ impl Step {
         self.succeeded + self.failed + self.skipped
     }
 
+    /// Returns the number of `failed` tasks without those that never started, because an upstream task had failed or
+    /// `fail_fast` had stopped them.
+    pub fn own_failures(&self) -> u32 {
+        self.failed.saturating_sub(self.not_run)
+    }
+
     /// Returns the number of tasks waiting for placement.
     pub fn ready(&self) -> u32 {
         match self.state {

@@ -55,7 +55,7 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         ended_ms,
         tasks: sizes.sum(),
         tasks_succeeded: sum(|step| step.succeeded),
-        tasks_failed: sum(|step| step.failed),
+        tasks_failed: sum(Step::own_failures),
         tasks_tolerated: steps().map(|step| u64::from(state.tolerated_failures(step))).sum(),
         tasks_skipped: steps().map(|step| u64::from(skipped_tasks(state, step))).sum(),
         tasks_running: sum(|step| step.live),
@@ -177,7 +177,7 @@ pub(in crate::api) fn summary(state: &State, id: RunId, summary: &RunSummary) ->
         ended_ms: Some(summary.ended.0),
         tasks: summary.tasks,
         tasks_succeeded: summary.succeeded,
-        tasks_failed: if was_skipped { 0 } else { summary.tasks - summary.succeeded - summary.skipped },
+        tasks_failed: if was_skipped { 0 } else { summary.failed },
         tasks_tolerated: summary.tolerated,
         tasks_skipped: summary.skipped,
         compacted: true,
@@ -204,7 +204,8 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
         live: step.live,
         backoff: step.backoff + step.to_retry(),
         succeeded: step.succeeded,
-        failed: step.failed,
+        failed: step.own_failures(),
+        not_run: step.failed - step.own_failures(),
         skipped: skipped_tasks(state, step),
         blocked: step.blocked,
         tolerated: state.is_tolerated(step),
@@ -360,5 +361,32 @@ fn cause(cause: RunCause) -> &'static str {
         RunCause::After(_) => "after",
         RunCause::Parent { .. } => "parent",
         _ => cause.root().as_str(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_state::testing::Cluster;
+
+    use super::*;
+
+    #[test]
+    fn items_that_never_started_are_not_counted_as_failed() {
+        let text = "apiVersion: berth/v1\nkind: Job\nname: j\n\
+            tasks: [{ name: t, count: 4, max_parallel: 1, fail_fast: true, fake: {} }]\n";
+        let mut cluster = Cluster::new();
+        let node = cluster.node("n1");
+        let handle = cluster.run(berth_spec::parse(text.as_bytes(), "job.yaml").unwrap().job);
+        let id = cluster.state.run(handle).id;
+        let attempt = cluster.place(cluster.task(handle, 0, 0), node).unwrap();
+        cluster.end(attempt, EndReason::FailedExit(64));
+        cluster.advance_all();
+
+        let view = run_with_steps(&cluster.state, handle);
+        assert_eq!((view.tasks_failed, view.steps[0].failed, view.steps[0].not_run), (1, 1, 3));
+
+        cluster.sleep(cluster.state.retention().failed);
+        cluster.advance_all();
+        assert_eq!(found_run(&cluster.state, FoundRun::Summary(id)).tasks_failed, 1);
     }
 }

@@ -43,7 +43,10 @@ impl State {
 
     /// Returns the number of a step's tolerated failures. A step that failed before it had tasks counts as one.
     pub fn tolerated_failures(&self, step: &Step) -> u32 {
-        if self.is_tolerated(step) { step.failed.max(1) } else { 0 }
+        if !self.is_tolerated(step) {
+            return 0;
+        }
+        if step.failed == 0 { 1 } else { step.own_failures() }
     }
 
     /// Returns the `max_parallel` of the mapped group around a step.
@@ -148,7 +151,7 @@ pub(super) fn limiting_exit<'a>(state: &'a State, step: &'a Step) -> Option<&'a 
 
 /// Returns true if an array or the exit of a group has `fail_fast`, and more failures than it tolerates.
 pub(super) fn has_failed_fast(state: &State, step: &Step) -> bool {
-    exceeds_failure_limit(state, step, step.failed.saturating_sub(step.not_run))
+    exceeds_failure_limit(state, step, step.own_failures())
 }
 
 /// Returns true if `failed` items make an array or the exit of a group stop its other items.

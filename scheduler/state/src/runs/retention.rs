@@ -94,6 +94,7 @@ pub(crate) fn compact_run(cx: &mut Change<'_>, handle: RunHandle) {
             reason,
             tasks: sum(&|step| step.size),
             succeeded: sum(&|step| step.succeeded),
+            failed: sum(&Step::own_failures),
             skipped: sum(&|step| step.skipped),
             tolerated: sum(&|step| cx.state.tolerated_failures(step)),
         };

@@ -363,6 +363,7 @@ fn a_summary() -> RunSummary {
         tasks: 8,
         succeeded: 9,
         skipped: 0,
+        failed: 0,
         tolerated: 0,
     }
 }

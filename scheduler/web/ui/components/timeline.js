@@ -46,7 +46,7 @@ function StepTrack({ step, from, until }) {
   const counts = {
     [step.tolerated ? "wait" : "bad"]: step.failed,
     good: step.succeeded,
-    idle: step.skipped,
+    idle: step.skipped + step.not_run,
     busy: step.live,
   };
   const text = `${step.succeeded} succeeded, ${step.failed} failed, ${step.skipped} skipped, ${step.live} running`;
@@ -69,7 +69,7 @@ function groupRow(name, members) {
   return {
     name,
     members,
-    ...Object.fromEntries(["size", "succeeded", "failed", "skipped", "live"].map(total)),
+    ...Object.fromEntries(["size", "succeeded", "failed", "not_run", "skipped", "live"].map(total)),
     tolerated: members.every((step) => step.tolerated || !step.failed),
     placed_ms: placed.length ? Math.min(...placed) : null,
     ended_ms: ended.length === members.length ? Math.max(...ended) : null,

@@ -60,6 +60,7 @@ fn test_summary(job: JobHandle, created: u64, ended: u64, reason: EndReason) -> 
         tasks: 1,
         succeeded: 0,
         skipped: 0,
+        failed: 0,
         tolerated: 0,
     }
 }
