@@ -210,6 +210,7 @@ def test_newer_packages_create_no_version(
     runner.check("python -c 'import berth, flows; assert not berth.Client().apply(flows.flow).changed'")
     assert runner.run(name) == 1
     declare("greeting>1")
+    runner.check("berth job apply flows.py")
     assert runner.run(name) == 2
 
 

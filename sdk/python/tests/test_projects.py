@@ -50,6 +50,8 @@ def test_cli_and_script_submit_the_same_job(
     for command in [f"berth job run {file} --wait", f"env PYTHONPATH=src python {script}"]:
         process = cluster.run_in(project, *command.split())
         assert process.returncode == 0, process.stdout
+    # The script has applied the job, so running the next case's file would not replace it.
+    cluster.check(project, "berth job delete layout")
 
 
 @pytest.mark.parametrize(

@@ -51,6 +51,7 @@ impl Client {
             run: None,
             index: reply.index,
             date_notes: Vec::new(),
+            triggers_inactive: false,
         })
     }
 }

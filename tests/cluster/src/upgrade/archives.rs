@@ -117,8 +117,10 @@ async fn create_history(cluster: &mut Cluster) -> Result<Vec<String>> {
     let client = cluster.client()?;
     let century = Some(Duration::from_hours(100 * 365 * 24));
     client.set_retention(RetentionUpdate { succeeded: century, failed: century, bytes: None }).await?;
+    let yearly = berth_client::parse_spec("yearly", YEARLY)?;
+    Box::pin(client.submit(Submit::spec(yearly.clone()))).await?;
     let mut runs = vec![
-        run(&client, berth_client::parse_spec("yearly", YEARLY)?).await?,
+        run(&client, yearly).await?,
         run(&client, with_volume("write", "echo kept > /data/word")?).await?,
     ];
     cluster.stop_server(0).await?;

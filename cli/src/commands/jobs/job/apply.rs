@@ -244,7 +244,8 @@ async fn plan(client: &Client, spec: &Spec, validation: &Validation) -> Result<(
     let outcome = match (validation.changes, &registered) {
         (false, _) => "unchanged",
         (true, None) => "would be created",
-        (true, Some(_)) if activates => "would have its triggers activated",
+        (true, Some(_)) if activates && changes.is_empty() => "would have its triggers activated",
+        (true, Some(_)) if activates => "would change, and have its triggers activated",
         (true, Some(_)) if changes.is_empty() => "would be started again or have its tasks reordered",
         (true, Some(_)) => "would change",
     };

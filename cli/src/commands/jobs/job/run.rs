@@ -1,6 +1,6 @@
 //! `berth job run`
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use berth_client::api::wait_reason;
 use berth_client::{Client, Error, IdempotencyKey, Submit, Submitted};
@@ -189,15 +189,15 @@ pub(crate) struct Started {
     pub(crate) warnings: Vec<Value>,
 }
 
-/// Returns the schedule that gives a job its dates and time zone: its own, or that of its nearest upstream job.
+/// Returns the schedule that gives a job its dates and time zone: its own, or the first one upstream of it.
 async fn dating_schedule(client: &Client, job: &JobSpec) -> Result<Option<Schedule>, Failure> {
     if job.schedule.is_some() {
         return Ok(job.schedule.clone());
     }
 
-    let mut pending: VecDeque<String> = job.after.iter().flat_map(|after| after.jobs.clone()).collect();
+    let mut pending: Vec<String> = job.after.iter().flat_map(|after| after.jobs.clone()).rev().collect();
     let mut visited = BTreeSet::new();
-    while let Some(name) = pending.pop_front() {
+    while let Some(name) = pending.pop() {
         if !visited.insert(name.clone()) {
             continue;
         }
@@ -207,7 +207,7 @@ async fn dating_schedule(client: &Client, job: &JobSpec) -> Result<Option<Schedu
         if let Some(schedule) = upstream.schedule {
             return Ok(Some(Schedule::new(schedule.when, Overlap::Skip)));
         }
-        pending.extend(upstream.after.into_iter().flat_map(|after| after.jobs));
+        pending.extend(upstream.after.into_iter().flat_map(|after| after.jobs).rev());
     }
     Ok(None)
 }
