@@ -147,6 +147,8 @@ impl Collector for SchedulerCollector {
             level::MAX_SUPPORTED.into(),
         )?;
         gauge(e, "registered_jobs", "Registered jobs", count(tables.jobs().len()))?;
+        let stalled = tables.jobs().iter().filter(|(job, _)| view.state.job_stall(*job).is_some());
+        gauge(e, "stalled_jobs", "Jobs that keep being due and finish no run", count(stalled.count()))?;
         gauge(
             e,
             "leading_servers",

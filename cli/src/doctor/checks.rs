@@ -8,7 +8,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::api::{
-    ExecutorKind, ExecutorStatus, InstanceState, Isolation, MemberRole, NodeState, NodeView,
+    ExecutorKind, ExecutorStatus, InstanceState, Isolation, JobView, MemberRole, NodeState, NodeView,
     NotificationState, NotificationView, PoolView, ServiceView, StatusReply,
 };
 use berth_types::assignment::Discovery;
@@ -50,9 +50,29 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
     findings.extend(survey.pools.iter().filter_map(broken_pool));
     findings.extend(survey.pools.iter().filter_map(failed_termination));
     findings.extend(survey.leader_services.iter().filter_map(leaderless_service));
+    unhealthy_jobs(&survey.unhealthy_jobs, &mut findings);
     findings.extend(survey.errors.iter().map(|(what, gap)| not_examined(what, gap)));
     findings.sort_by_key(|finding| finding.severity);
     findings
+}
+
+/// Reports the jobs that have stopped running, with one finding for those that share a cause.
+fn unhealthy_jobs(jobs: &[JobView], findings: &mut Vec<Finding>) {
+    let by_health = jobs.iter().filter_map(|job| {
+        let health = job.health.as_ref()?;
+        Some(((health.status.as_str(), health.text.as_str()), format!("{}/{}", job.tenant, job.name)))
+    });
+
+    for ((status, cause), names) in group_by_key(by_health) {
+        let Some(names) = format_names("job", names) else { continue };
+        let text = format!("{status}: {names}");
+        let finding = if status == "stalled" {
+            Finding::problem("job_stalled", text, "follow docs/alerts/BerthJobStalled.md")
+        } else {
+            Finding::note("job_blocked", text, "get the upstream job running, or pause the jobs after it")
+        };
+        findings.push(finding.with_cause(cause));
+    }
 }
 
 fn leaderless_service(service: &ServiceView) -> Option<Finding> {

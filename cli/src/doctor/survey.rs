@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_client::api::{
-    MemberView, NodeView, NotificationView, PoolView, ServiceView, StatusReply, TokenView, UpgradeStatusReply,
+    JobView, MemberView, NodeView, NotificationView, PoolView, ServiceView, StatusReply, TokenView,
+    UpgradeStatusReply,
 };
 use berth_client::{Client, Config, Error, NotificationFilter, Pages};
 use futures_util::future::join_all;
@@ -27,6 +28,8 @@ pub(crate) struct Survey {
     pub(crate) pools: Vec<PoolView>,
     /// The unhealthy services that have a leader lock, with their instances.
     pub(crate) leader_services: Vec<ServiceView>,
+    /// The jobs that are stalled or blocked.
+    pub(crate) unhealthy_jobs: Vec<JobView>,
     pub(crate) upgrade: Option<UpgradeStatusReply>,
     pub(crate) failed_notifications: Vec<NotificationView>,
     pub(crate) tokens: Vec<TokenView>,
@@ -110,6 +113,7 @@ impl Survey {
         let failed =
             reader.notifications(NotificationFilter { failed_only: true, ..NotificationFilter::default() });
         survey.failed_notifications = survey.read_prefix("the notifications", failed).await;
+        survey.unhealthy_jobs = Box::pin(survey.read_prefix("the jobs", reader.unhealthy_jobs())).await;
         Box::pin(survey.query_leader_services(&reader)).await;
         Ok(survey)
     }

@@ -107,6 +107,7 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
         ),
         ("kind", labels::job_kind(job.kind()).to_owned()),
         ("state", long_state(job, now_ms)),
+        ("cause", job.health.as_ref().map(|health| health.text.clone()).unwrap_or_default()),
         ("instance of", template),
         ("blocked", job.template_error.clone()),
         ("priority", job.priority.to_string()),
@@ -193,13 +194,13 @@ pub(crate) fn outcomes(job: &JobView) -> String {
 pub(crate) const TRIGGERS_INACTIVE: &str = "the job's schedule and other triggers are inactive, because it has \
     never been applied; to activate them, use `berth job apply`";
 
-fn state(job: &JobView) -> &'static str {
+fn state(job: &JobView) -> &str {
     match (job.enabled, &job.pause) {
         (false, _) => "stopped",
         (true, Some(_)) => "paused",
         (true, None) if job.is_template => "template",
         (true, None) if job.triggers_inactive => "not applied",
-        (true, None) => "enabled",
+        (true, None) => job.health.as_ref().map_or("enabled", |health| health.status.as_str()),
     }
 }
 

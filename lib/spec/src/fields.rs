@@ -290,8 +290,9 @@ object! {
         /// Channel name, as defined with `berth channel set` or in the servers' channels file.
         required channel: Name, aka "to", aka "name", aka "email";
         /// Notification triggers. `failed`: a run failed after a success. `recovered`: a run succeeded after
-        /// a failure. `late`: a run has not finished by its `deadline`. `never_started`: no task has started
-        /// by then. `succeeded`: every successful run, with the tail of its output. `stale`: windows became
+        /// a failure. `late`: a run has not finished by its `deadline`, or the job is stalled.
+        /// `never_started`: no task has started by the deadline.
+        /// `succeeded`: every successful run, with the tail of its output. `stale`: windows became
         /// stale. `rebuilt`: windows were rebuilt. `repair_ended`: a repair of the job finished.
         /// `every_failure`: any run failed. `resolved`: a run that was reported as failed or late has
         /// succeeded after all. `approval_requested`: a task is waiting for approval. Defaults to all except

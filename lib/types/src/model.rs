@@ -51,7 +51,9 @@ pub use lineage::{
 pub use node::{
     Drain, ExecutorStatus, Isolation, Node, NodeFacts, NodeState, RemovedNode, Unhealthy, Volume, Writes,
 };
-pub use notification::{DatasetEvent, FailureStreak, Notification, NotificationEvent, NotificationState};
+pub use notification::{
+    DatasetEvent, FailureStreak, MissCause, MissStreak, Notification, NotificationEvent, NotificationState,
+};
 pub use outputs::{OUTPUT_BYTES_MAX, OutputLine, OutputPage, Outputs, RUN_OUTPUT_BYTES_MAX};
 pub use pool::{
     DEFAULT_POOL, Instance, InstanceState, POOL_ATTRIBUTE, Packing, Pool, PoolFailure, PoolFailureCause,

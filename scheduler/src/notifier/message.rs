@@ -30,6 +30,8 @@ impl Message<'_> {
             | NotificationEvent::Resolved { .. }
             | NotificationEvent::Late { .. }
             | NotificationEvent::NeverStarted { .. }
+            | NotificationEvent::Stalled { .. }
+            | NotificationEvent::StallEnded
             | NotificationEvent::Data(_)
             | NotificationEvent::CrashLoop { .. }
             | NotificationEvent::CrashLoopEnded
@@ -64,6 +66,8 @@ impl Message<'_> {
             NotificationEvent::NeverStarted { logical_date, .. } => {
                 format!("{subject} has not started its run for {}", format_time(*logical_date))
             }
+            NotificationEvent::Stalled { description, .. } => format!("{subject} is stalled: {description}"),
+            NotificationEvent::StallEnded => format!("{subject} is no longer stalled"),
             NotificationEvent::CrashLoop { index, reason, .. } => {
                 let cause =
                     if reason.is_success() { "exited with code 0".to_owned() } else { reason.to_string() };
@@ -114,6 +118,8 @@ impl Message<'_> {
                         format!("berth job run {subject} --as-of {logical_date}"),
                     ]
                 }
+                NotificationEvent::Stalled { .. } => vec![format!("berth why {}", self.subject())],
+                NotificationEvent::StallEnded => vec![format!("berth job history {}", self.subject())],
                 NotificationEvent::Data(event) => vec![event.command.clone()],
                 _ => vec![format!("berth notify deliveries --channel {}", self.notification.channel)],
             };
@@ -152,6 +158,8 @@ impl Message<'_> {
             }
             NotificationEvent::Late { due, .. } => field("was due", format_time(*due)),
             NotificationEvent::Resolved { .. }
+            | NotificationEvent::Stalled { .. }
+            | NotificationEvent::StallEnded
             | NotificationEvent::CrashLoop { .. }
             | NotificationEvent::CrashLoopEnded
             | NotificationEvent::UpdateFailed { .. }

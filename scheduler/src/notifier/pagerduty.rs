@@ -2,7 +2,7 @@
 //!
 //! The deduplication key of an alert is the ID of the run that failed or was late. That run's success resolves the
 //! alert, and so does the recovery from a failure streak that it began. Notifications that report no problem become
-//! change events, which page nobody. A service has one alert for all of its crash loops.
+//! change events, which page nobody. A service has one alert for all of its crash loops, and a job has one for being stalled.
 
 use std::fmt;
 
@@ -64,10 +64,14 @@ impl PagerDuty {
     /// Returns the requests that deliver a message, in the order in which they must be sent.
     pub(super) fn requests(&self, message: &Message<'_>) -> Vec<HttpRequest<'_>> {
         let key = |run: &RunId| format!("berth/{}/{run}", message.cluster);
-        let service_key = || format!("berth/{}/{}", message.cluster, message.subject());
+        let subject_key = || format!("berth/{}/{}", message.cluster, message.subject());
         match &message.notification.event {
-            NotificationEvent::CrashLoop { .. } => vec![self.trigger(&service_key(), message)],
-            NotificationEvent::CrashLoopEnded => vec![self.resolve(&service_key())],
+            NotificationEvent::CrashLoop { .. } | NotificationEvent::Stalled { .. } => {
+                vec![self.trigger(&subject_key(), message)]
+            }
+            NotificationEvent::CrashLoopEnded | NotificationEvent::StallEnded => {
+                vec![self.resolve(&subject_key())]
+            }
             NotificationEvent::Failed { run, .. }
             | NotificationEvent::Late { run, .. }
             | NotificationEvent::UpdateFailed { run, .. }

@@ -61,7 +61,9 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
             }
             NotificationEvent::CrashLoop { reason, .. } => (Some(reason.to_string()), None, None),
             NotificationEvent::UpdateFailed { reason, .. } => (Some(reason.clone()), None, None),
+            NotificationEvent::Stalled { description, .. } => (Some(description.clone()), None, None),
             NotificationEvent::Succeeded { .. }
+            | NotificationEvent::StallEnded
             | NotificationEvent::CrashLoopEnded
             | NotificationEvent::Resolved { .. }
             | NotificationEvent::Data(_)

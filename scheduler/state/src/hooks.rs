@@ -32,7 +32,10 @@ pub(crate) use crate::lineage::{
     Blocker, begin_window, blocker_of_run, blocker_of_target, declare_data, inputs_of, is_materialized,
     is_wait_satisfied, repair_after, superseding_repair, target_window_for, uris_to_check, window_blocker,
 };
-pub(crate) use crate::notifications::{arm_deadline, arm_missed_run_deadline, disarm_deadline, notify};
+pub(crate) use crate::notifications::{
+    arm_deadline, arm_missed_run_deadline, disarm_deadline, notify, observe_cancellation, observe_due_run,
+    observe_new_triggers, observe_skip,
+};
 pub(crate) use crate::recovery::update_recovered;
 pub(crate) use crate::services::{
     begin_rollout, check_cancellable, check_same_kind, check_services_fit, close_service_attempt,
@@ -65,6 +68,7 @@ pub(crate) fn run_ended(cx: &mut Change<'_>, run: RunHandle, reason: &EndReason)
     if cx.state.run(run).cause.instance_index().is_some() {
         return services::end_instance(cx, run);
     }
+    notifications::observe_run_end(cx, run, reason);
     notifications::notify_run_ended(cx, run);
     lineage::end_window(cx, run, reason.is_success());
 }
@@ -74,6 +78,7 @@ pub(crate) fn outcome_recorded(cx: &mut Change<'_>, run: RunHandle, reason: &End
     triggers::enqueue_polled_events(cx, run);
     runs::fill_free_slots(cx, cx.state.run(run).job);
     triggers::trigger_downstream(cx, run, reason);
+    notifications::observe_downstream(cx, run);
     track_backfill_run(cx, run);
 }
 
@@ -89,6 +94,7 @@ pub(crate) fn slots_freed(cx: &mut Change<'_>, job: JobHandle) {
 
 /// A job is no longer paused or stopped.
 pub(crate) fn job_resumed(cx: &mut Change<'_>, job: JobHandle) {
+    observe_new_triggers(cx, job);
     if let Some(dataset) = cx.state.dataset_of(job) {
         lineage::recheck_dataset(cx, dataset);
     }
@@ -106,6 +112,7 @@ pub(crate) fn job_deleted(cx: &mut Change<'_>, job: JobHandle) {
     stop_backfills(cx, job);
     lineage::unlink_job(cx, job);
     services::remove_service(cx, job);
+    observe_new_triggers(cx, job);
 }
 
 /// Rejects a spec whose services conflict with those that exist.

@@ -32,6 +32,7 @@ pub mod injected_bugs;
 pub mod testing;
 
 pub use cluster::{CertificateStatus, RECENT_USAGE_PERIOD, blobs, quota};
+pub use notifications::health;
 pub use recovery::{adoption, forecast};
 pub use runs::{
     Affinity, Details, NodeAllocation, QueueKey, admission, assignment, conditions, control, metering,

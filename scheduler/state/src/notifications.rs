@@ -1,4 +1,4 @@
-//! Notifications: creates them for run results and missed deadlines, and tracks their delivery in a
+//! Notifications: creates them for run results, missed deadlines and stalled jobs, and tracks their delivery in a
 //! transactional outbox.
 //!
 //! A notification is created in the same log entry as the change it reports, so a crash cannot lose it.
@@ -13,9 +13,11 @@
 //!         └────────── skipped ────── deadline     never started, unless a later run has succeeded
 //! ```
 
+pub mod health;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod watchdog;
 
 use std::sync::Arc;
 
@@ -34,6 +36,10 @@ use crate::store::{Change, Check, Shift, ensure};
 use crate::{Index, State, runs};
 
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
+pub(crate) use self::watchdog::{
+    observe_backlog, observe_cancellation, observe_downstream, observe_due_run, observe_new_triggers,
+    observe_run_end, observe_skip,
+};
 
 /// Updates the job's failure streak with the result of a run, and sends the matching notification, if
 /// any.
@@ -140,8 +146,7 @@ fn notify_channels(
         return false;
     }
     let tenant = cx.state.tenant(record.tenant);
-    let notify = cx.state.spec(record.spec).notify.as_ref().unwrap_or(&tenant.notify);
-    let notifications: Vec<Notification> = notify
+    let notifications: Vec<Notification> = rules_of(cx.state, job)
         .iter()
         .filter(|notify| matches(notify))
         .map(|notify| Notification {
@@ -161,6 +166,12 @@ fn notify_channels(
         enqueue_notification(cx, notification);
     }
     is_sent
+}
+
+/// Returns a job's notification rules, or else those of its tenant.
+fn rules_of(state: &State, job: JobHandle) -> &[Notify] {
+    let job = state.job(job);
+    state.spec(job.spec).notify.as_deref().unwrap_or(state.tenant(job.tenant).notify.as_slice())
 }
 
 /// Used as the "cancelled by" name when a run is cancelled for missing its deadline.
@@ -203,6 +214,11 @@ pub(crate) fn on_deadline(cx: &mut Change<'_>, handle: RunHandle) {
         alert(cx, handle, NotificationTrigger::NeverStarted, &event);
     }
     if deadline.cancel {
+        let run = cx.state.run(handle);
+        if !run.cause.is_explicit() {
+            let job = run.job;
+            observe_cancellation(cx, job);
+        }
         runs::cancel_run(cx, handle, DEADLINE);
     }
 }

@@ -69,7 +69,7 @@ pub(crate) use self::outcomes::{
 pub(crate) use self::records::{
     assume_succeeded, clear_alerts, discard_attempt, forget_crashes, mark_outdated, mark_released,
     mark_service_ready, raise_retry_count, record_alert, record_first_failure, record_job_health,
-    renumber_attempt, set_target, update_schedule,
+    record_misses, renumber_attempt, set_target, update_schedule,
 };
 pub(crate) use self::results::{item_upstream_steps, upstream_steps};
 pub(crate) use self::retention::{

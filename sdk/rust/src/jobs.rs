@@ -300,6 +300,11 @@ impl Client {
         })
     }
 
+    /// Lists all visible jobs that are stalled, or blocked by an upstream job.
+    pub fn unhealthy_jobs(&self) -> Pages<JobView> {
+        self.list_jobs(ListJobsRequest { unhealthy_only: true, ..Default::default() })
+    }
+
     fn list_jobs(&self, filter: ListJobsRequest) -> Pages<JobView> {
         Pages::new(self, filter, |client, filter, page_token| async move {
             let request = ListJobsRequest { page_token, stale_ok: client.stale_ok(), ..filter };

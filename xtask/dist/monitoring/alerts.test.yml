@@ -56,6 +56,16 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'berth_scheduler_stalled_jobs{cluster="healthy",instance="a"}', values: 0+0x57 1 1 1 }
+      - { series: 'berth_scheduler_stalled_jobs{cluster="faulty",instance="a"}', values: 1x60 }
+      - { series: 'berth_scheduler_stalled_jobs{cluster="faulty",instance="b"}', values: 1x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthJobStalled",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'berth_scheduler_nearly_full_tenants{cluster="healthy"}', values: 0+0x60 }
       - { series: 'berth_scheduler_nearly_full_tenants{cluster="faulty"}', values: 1x60 }
     promql_expr_test:

@@ -185,6 +185,14 @@ groups:
           summary: Tasks are queued, but none are running.
           runbook: docs/alerts/BerthSchedulingStalled.md
 
+      - alert: BerthJobStalled
+        expr: max without (instance) (berth_scheduler_stalled_jobs) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A job keeps being due, but finishes no run.
+          runbook: docs/alerts/BerthJobStalled.md
+
       - alert: BerthHighRunFailureRate
         expr: >-
           sum by (cluster) (increase(berth_scheduler_failed_runs_total[30m])) > 10

@@ -98,12 +98,10 @@ impl Why {
                 .map_or(": no tasks are waiting".to_owned(), |task| format!(": {task} is not waiting")),
             (None, false) => String::new(),
         };
-        let job_waits = if run.reason.is_some()
-            && let Ok(job) = Box::pin(client.job(&run.tenant, &run.job, 0)).await
-        {
-            Box::pin(describe_job_waits(&client, &job)).await
-        } else {
-            String::new()
+        let job_waits = match Box::pin(client.job(&run.tenant, &run.job, 0)).await {
+            Ok(job) if run.reason.is_some() => Box::pin(describe_job_waits(&client, &job)).await,
+            Ok(job) => describe_health(&job),
+            Err(_) => String::new(),
         };
         let text = || {
             format!(
@@ -153,14 +151,21 @@ async fn describe_wait_for_first_run(client: &Client, tenant: &str, job: &str) -
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// Describes the waits of a job that do not belong to a run, one per line: it is stopped or paused, or it has
+/// Returns a line that says why a job has stopped running, or nothing if it is healthy.
+fn describe_health(job: &JobView) -> String {
+    let Some(health) = &job.health else { return String::new() };
+    let verb = if health.status == "ended" { "has" } else { "is" };
+    format!("the job {verb} {}: {}\n", escape(&health.status), escape(&health.text))
+}
+
+/// Describes the waits of a job that do not belong to a run, one per line: it is stopped, paused or unhealthy, or it has
 /// queued events, unfinished batches, upstream jobs or stale data. Request errors are ignored.
 async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
     let JobView { tenant, name: job, spec, .. } = job_view;
     let mut text = match (job_view.enabled, &job_view.pause) {
         (false, _) => "the job is stopped; run `berth job resume` to start it again\n".to_owned(),
         (true, Some(_)) => format!("the job is paused; run `berth job resume {tenant}/{job}` to resume it\n"),
-        (true, None) => String::new(),
+        (true, None) => describe_health(job_view),
     };
     if job_view.triggers_inactive {
         text += &format!("{TRIGGERS_INACTIVE}\n");

@@ -1,7 +1,7 @@
 use berth_client::api::{
-    AlarmKind, CertificateView, DrainView, ExecutorStatus, InstanceView, MemberView, NodeBinding, NodeFacts,
-    NodeRelease, PoolSpec, Release, RetentionView, Scaling, ServiceInstanceView, TokenView, UnhealthyView,
-    UpgradeStatusReply,
+    AlarmKind, CertificateView, DrainView, ExecutorStatus, InstanceView, JobHealthView, MemberView,
+    NodeBinding, NodeFacts, NodeRelease, PoolSpec, Release, RetentionView, Scaling, ServiceInstanceView,
+    TokenView, UnhealthyView, UpgradeStatusReply,
 };
 
 use super::*;
@@ -74,6 +74,16 @@ fn groups_identical_alarms_into_one_finding() {
         };
         assert_eq!(checks(|survey| survey.servers.iter_mut().for_each(raise)), check);
     }
+}
+
+#[test]
+fn jobs_that_have_stopped_running_are_grouped_by_cause() {
+    let job = |status: &str| JobView {
+        health: Some(JobHealthView { status: status.into(), text: "cause".into() }),
+        ..JobView::default()
+    };
+    let jobs = vec![job("blocked"), job("stalled"), job("blocked")];
+    assert_eq!(checks(|survey| survey.unhealthy_jobs = jobs), "job_stalled job_blocked");
 }
 
 #[test]

@@ -170,6 +170,11 @@ impl JobSpec {
         self.schedule.is_some() || self.after.is_some() || self.events.is_some() || follows_data
     }
 
+    /// Returns true if the job has no schedule, upstream jobs, events or inputs that could start a run.
+    pub fn is_only_run_on_demand(&self) -> bool {
+        self.is_input_triggered() && self.data.as_ref().is_none_or(|data| data.inputs.is_empty())
+    }
+
     /// Returns an error message if the declared inputs or outputs are invalid.
     pub fn data_error(&self) -> Option<String> {
         let Some(data) = &self.data else {

@@ -29,9 +29,9 @@ pub enum NotificationTrigger {
     EveryFailure,
     /// A run succeeded after one or more failures.
     Recovered,
-    /// A run that the channel was alerted about has succeeded after all.
+    /// A run that the channel was alerted about has succeeded after all, or the job is no longer stalled.
     Resolved,
-    /// A run started but had not finished by its deadline.
+    /// A run started but had not finished by its deadline, or the job is stalled.
     Late,
     /// A scheduled time reached its deadline before its run had started.
     NeverStarted,

@@ -11,7 +11,7 @@ use crate::id::{ClassHandle, JobHandle, RunHandle, RunId, SpecHandle, TenantHand
 use crate::job_spec::rules::TaskSet;
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{Count, JobSpec, Predicate, Recurrence, RunServices, TaskSpec, Values, resolve_name};
-use crate::model::{Author, FailureStreak, JobSource};
+use crate::model::{Author, FailureStreak, JobSource, MissStreak};
 use crate::reason::SkipReason;
 use crate::time::Timestamp;
 
@@ -52,6 +52,8 @@ pub struct Job {
     /// The newest logical date for which a run has succeeded or failed. Runs for older dates do not affect
     /// `failing`.
     pub health_date: Timestamp,
+    /// The times that the job was due in vain since it last finished a run.
+    pub misses: Option<Arc<MissStreak>>,
     /// Set if the job is an instance of a template.
     pub template: Option<Arc<TemplateLink>>,
     pub created: Timestamp,
@@ -83,6 +85,7 @@ canonical!(Job {
     16: evicted_until,
     30: failing,
     31: health_date,
+    32: misses,
     40: source,
     41: author,
     42: draft,

@@ -4,6 +4,7 @@ use std::collections::BinaryHeap;
 
 use berth_proto::v1;
 use berth_state::State;
+use berth_state::health::Health;
 use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::job_spec::{ParseSelectorError, Selector};
 use tonic::Status;
@@ -28,6 +29,7 @@ pub(in crate::api) fn list(
                 || job.source.as_ref().is_some_and(|source| source.repository == request.repository))
             && (request.with_services || state.service(*handle).is_none())
             && (!request.failing_only || job.failing.is_some())
+            && (!request.unhealthy_only || state.job_health(*handle).is_some_and(Health::needs_attention))
             && is_selected(state, selector, *handle)
     });
     let size = pagination::size(request.page_size);

@@ -58,6 +58,10 @@ pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_sp
             runs: failing.runs.into(),
             first_run: failing.first.to_string(),
         }),
+        health: state.job_health(handle).map(|health| v1::JobHealthView {
+            status: health.as_str().to_owned(),
+            text: health.describe(state),
+        }),
         pause: job.pause.as_ref().map(|pause| v1::Pause {
             note: pause.note.clone(),
             until_ms: pause.until.map(|until| until.0),

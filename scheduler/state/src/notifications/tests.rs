@@ -1,6 +1,7 @@
 //! Tests of notifications and the outbox.
 
 mod deadline;
+mod health;
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Delivery, DeliveryResult, RetryRun, TenantSpec};
@@ -41,6 +42,8 @@ impl Cluster {
             | NotificationEvent::ApprovalRequested { .. }
             | NotificationEvent::CrashLoop { .. }
             | NotificationEvent::CrashLoopEnded
+            | NotificationEvent::Stalled { .. }
+            | NotificationEvent::StallEnded
             | NotificationEvent::UpdateFailed { .. }
             | NotificationEvent::NeverStarted { .. }
             | NotificationEvent::Data(_)

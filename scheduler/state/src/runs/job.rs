@@ -304,6 +304,7 @@ fn add_job(
         deleted: false,
         failing: None,
         health_date: Timestamp(0),
+        misses: None,
         template: None,
         created: cx.now,
         past_schedules: Vec::new(),
@@ -349,6 +350,9 @@ fn update_job(cx: &mut Change<'_>, handle: JobHandle, spec: &Arc<JobSpec>, enabl
     });
     replace_schedule(cx, handle, old_schedule.as_ref(), spec.schedule.as_ref(), was_enabled);
     cx.state.index.charge_job(&cx.state.tables, handle);
+    if !was_enabled || old.schedule != spec.schedule || old.after != spec.after {
+        hooks::observe_new_triggers(cx, handle);
+    }
     wake_job(cx, handle);
     cx.emit(StateEvent::JobApplied { job: handle, version });
     true

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use berth_types::id::{AttemptHandle, JobHandle, RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::job_spec::NotificationTrigger;
 use berth_types::model::{
-    FailureStreak, Job, Mark, OutcomeKind, RunState, StepState, TargetWindow, TaskState, Timer, WorkItem,
+    FailureStreak, Job, Mark, MissStreak, OutcomeKind, RunState, StepState, TargetWindow, TaskState, Timer,
+    WorkItem,
 };
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
@@ -31,6 +32,10 @@ pub(crate) fn record_job_health(
         job.failing = failing;
         job.health_date = date.unwrap_or(job.health_date);
     });
+}
+
+pub(crate) fn record_misses(cx: &mut Change<'_>, job: JobHandle, misses: Option<MissStreak>) {
+    tables::jobs::update_unindexed(cx.state, job, |job| job.misses = misses.map(Arc::new));
 }
 
 /// Records that an alert about a run was sent, so that its success can resolve it.

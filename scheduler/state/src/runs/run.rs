@@ -134,6 +134,7 @@ pub(crate) fn request_run_with_id(cx: &mut Change<'_>, id: RunId, job: JobHandle
         if let RunState::Waiting(_) = cx.state.run(handle).state {
             record_waiting_run(cx, handle);
         }
+        hooks::observe_due_run(cx, handle);
     }
 }
 

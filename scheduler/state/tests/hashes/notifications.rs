@@ -5,7 +5,8 @@ use berth_state::testing::Fixture;
 use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, NotificationHandle, RunHandle};
 use berth_types::model::{
-    Counters, FailureStreak, Job, Notification, NotificationEvent, NotificationState, Tenant, Timer,
+    Counters, FailureStreak, Job, MissCause, MissStreak, Notification, NotificationEvent, NotificationState,
+    Tenant, Timer,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
@@ -28,6 +29,16 @@ pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add("reply posted", &Reply::Enqueued { notification: NotificationHandle(1) });
     hashes.add("failing", &failing());
     hashes.add("job failing", &Job { failing: Some(Arc::new(failing())), ..a_job() });
+    let misses = MissStreak {
+        since: Timestamp(1),
+        last: Timestamp(2),
+        cause: MissCause::Unfinished,
+        count: 4,
+        overlaps: 3,
+        stalled: true,
+        channels: vec!["ops".into()],
+    };
+    hashes.add("job misses", &Job { misses: Some(Arc::new(misses)), ..a_job() });
     hashes.add("tenant notify", &Tenant { notify: specs::notify(), ..a_tenant() });
     hashes.add("counters notification", &Counters { notification: 1, ..Counters::default() });
     let mut tables = Tables::new();
@@ -39,7 +50,7 @@ fn failing() -> FailureStreak {
     FailureStreak { since: Timestamp(1), first: RUN_ID, runs: 2 }
 }
 
-fn events() -> [NotificationEvent; 6] {
+fn events() -> [NotificationEvent; 8] {
     let run = RUN_ID;
     let failing = Arc::new(failing());
     let logical_date = Timestamp(1);
@@ -56,6 +67,8 @@ fn events() -> [NotificationEvent; 6] {
             skipped: Some(SkipReason::Overlap),
         },
         NotificationEvent::Succeeded { run },
+        NotificationEvent::Stalled { run: Some(run), description: "why".into() },
+        NotificationEvent::StallEnded,
     ]
 }
 

@@ -278,6 +278,7 @@ pub(crate) fn a_job() -> Job {
         deleted: true,
         failing: None,
         health_date: Timestamp(10),
+        misses: None,
         created: Timestamp(11),
         past_schedules: vec![PastSchedule { when: None, until: Timestamp(12) }],
         suspended_count: Some(13),

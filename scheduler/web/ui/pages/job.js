@@ -1,5 +1,5 @@
 import { api, path } from "../api.js";
-import { Card, Heading, Loaded, Tabs, Time } from "../components/basics.js";
+import { Card, Heading, Loaded, Message, Tabs, Time } from "../components/basics.js";
 import { Calendar, useHistory } from "../components/calendar.js";
 import { Graph } from "../components/graph.js";
 import { About } from "../components/labels.js";
@@ -7,7 +7,7 @@ import { LineageLink } from "../components/lineage.js";
 import { Failure, RUN_ACTIONS, RUN_COLUMNS, StateFilter } from "../components/runs.js";
 import { Source } from "../components/source.js";
 import { PagedTable, Table } from "../components/table.js";
-import { day, timestamp } from "../format.js";
+import { capitalize, day, timestamp, tone } from "../format.js";
 import { useFetch, useLive } from "../live/hooks.js";
 import { navigate, serviceLink, withQuery } from "../router.js";
 import { html, useEffect } from "../ui.js";
@@ -52,7 +52,8 @@ export function Job({ parts, query }) {
 function Details({ job, grid, query }) {
   const withSpec = useFetch(api(["jobs", job.tenant, job.name], { with_spec: true }), job.version);
   const history = useHistory(job);
-  const { tenant, pause, schedule } = job;
+  const { tenant, pause, schedule, health } = job;
+  const state = pause ? "paused" : health?.status;
   const breadcrumbs = html`<a href="/jobs">Jobs</a> / <a href=${path(["jobs"], { tenant })}>${tenant}</a>`;
   const tab = query.tab ?? "";
   const isTriggered = schedule || /^after:/m.test(withSpec.data?.spec.yaml ?? "");
@@ -64,7 +65,7 @@ function Details({ job, grid, query }) {
     return html`<${Versions} job=${job} spec=${spec} runs=${history.data?.items ?? []} against=${query.against} />`;
   };
   return html`
-    <${Heading} title=${job.name} breadcrumbs=${breadcrumbs} state=${job.enabled ? pause && "paused" : "stopped"}>
+    <${Heading} title=${job.name} breadcrumbs=${breadcrumbs} state=${job.enabled ? state : "stopped"}>
       <${LineageLink} tenant=${tenant} job=${job.name} version=${job.version} />
       ${isTriggered && hasRuns && html`<${Backfill} job=${job} />`}
       ${canPause && html`<${Pause} job=${job} />`}
@@ -86,6 +87,7 @@ function Details({ job, grid, query }) {
         <bdi>${pause.note}</bdi>
       </p>`
     }
+    ${health && html`<p class="note ${tone(health.status)}"><${Message} text=${capitalize(health.text)} /></p>`}
     <${OpenBatches} batches=${job.batches} />
     <${Tabs} name="tab" value=${tab} choices=${hasRuns ? TABS : TEMPLATE_TABS} />
     ${!hasRuns && !tab && html`<${Instances} job=${job} query=${query} />`}

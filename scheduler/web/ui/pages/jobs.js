@@ -17,6 +17,7 @@ export function lastRun({ is_template, runs: [run] }) {
 function nextRun(job) {
   if (job.pause || !job.enabled) return html`<${State} of=${job.enabled ? "paused" : "stopped"} />`;
   if (job.triggers_inactive) return html`<span class="dim">not applied</span>`;
+  if (job.health) return html`<span title=${job.health.text}><${State} of=${job.health.status} /></span>`;
   return html`<${Time} ms=${job.next_fire_ms} />`;
 }
 
@@ -29,11 +30,12 @@ const COLUMNS = [
   { name: "Next run", width: "8rem", cell: nextRun },
 ];
 
+const FILTERS = { failing: { failing_only: true }, stuck: { unhealthy_only: true } };
 const NO_JOBS = "No jobs yet. Run `berth job example` for templates, and `berth job apply FILE` to add one.";
 
 export const Jobs = ({ query: { tenant, q, only, selector } }) => html`
   <${Heading} title="Jobs">
-    <${SegmentedControl} name="only" value=${only} choices=${{ "": "All", failing: "Failing" }} />
+    <${SegmentedControl} name="only" value=${only} choices=${{ "": "All", failing: "Failing", stuck: "Stuck" }} />
     <${TextFilter} label="Filter by name" value=${q} />
     <${SelectorFilter} value=${selector} />
     <${TenantFilter} value=${tenant} />
@@ -41,5 +43,5 @@ export const Jobs = ({ query: { tenant, q, only, selector } }) => html`
   <${Card}>
     <${PagedTable} label="Jobs" columns=${COLUMNS} parts=${["jobs"]}
       bulk=${JOB_ACTIONS} empty=${q || only || selector ? "No matching jobs." : NO_JOBS}
-      query=${{ tenant, selector, name_contains: q?.toLowerCase(), failing_only: only === "failing", runs: 20 }} />
+      query=${{ tenant, selector, name_contains: q?.toLowerCase(), ...FILTERS[only], runs: 20 }} />
   <//>`;

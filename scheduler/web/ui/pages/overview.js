@@ -99,6 +99,17 @@ function UnhealthyServices() {
   </div>`;
 }
 
+function StuckJobs() {
+  const page = useLive(api(["jobs"], { unhealthy_only: true, page_size: ROWS_MAX })).data;
+  if (!page?.items.length) return null;
+  const link = ({ tenant, name, health }, index) =>
+    html`${index > 0 && ", "}<a href=${path(["jobs", tenant, name])}>${tenant}/${name} (${health.status})</a>`;
+  return html`<div class="note bad">
+    <b>Stuck jobs: </b>${page.items.map(link)}
+    ${page.next_page_token && html`, <a href="/jobs?only=stuck">and more</a>`}
+  </div>`;
+}
+
 function Dashboard({ nodes, status }) {
   const failing = useLive(api(["jobs"], { failing_only: true, runs: 3 }));
   const upcoming = useLive(api(["jobs"], { firing_next: true, page_size: ROWS_MAX }));
@@ -112,6 +123,7 @@ function Dashboard({ nodes, status }) {
     ${status?.alarms.map((message) => html`<${ErrorMessage} error=${{ message }} />`)}
     ${nodes && html`<${Warnings} />`}
     <${UnhealthyServices} />
+    <${StuckJobs} />
     <div class="stats">
       <${Stat} label="Failing jobs" value=${failures} more=${failing.data?.next_page_token} isAlert=${failures}
         href="/jobs?only=failing" />

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::Submit;
-use berth_types::job_spec::{Deadline, Notify};
+use berth_types::fixtures::every;
+use berth_types::job_spec::{Deadline, Notify, Overlap};
 use berth_types::time::Millis;
 use serde_json::Value;
 
@@ -129,6 +130,35 @@ fn late_run_triggers_notification_and_is_cancelled() {
         ensure!(event["type"] == "berth.job.late" && event["data"]["run"] == run, "{event}");
         let reason = client.wait(&run).await?.reason.to_string();
         ensure!(reason == "cancelled(by its deadline)", "{reason}");
+        Ok(())
+    });
+}
+
+#[test]
+fn stalled_job_is_reported_everywhere() {
+    with_cluster(1, async |cluster| {
+        let receiver = Receiver::start(200).await?;
+        add_channel(&cluster.channels(), &receiver)?;
+
+        // The cluster has no node, so the first run never finishes.
+        let mut spec = specs::shell("stuck", 1, "100m", "true")?;
+        spec.schedule = Some(every(Millis::from_secs(1), Overlap::Skip));
+        spec.notify = Some(vec![Notify::always("ops")]);
+        let client = cluster.client()?;
+        client.submit(Submit::spec(spec)).await?;
+
+        let message =
+            until("the notification", DELIVERY_TIMEOUT, async || Ok(receiver.received().first().cloned()))
+                .await?;
+        let event: Value = serde_json::from_slice(&message.body)?;
+        ensure!(event["type"] == "berth.job.late", "{event}");
+        let cancel =
+            format!("berth run cancel {}", event["data"]["run"].as_str().context("no run is named")?);
+
+        check_output(&cluster.berth(&["job", "list"])?, 0, &["stalled"])?;
+        check_output(&cluster.berth(&["why", "stuck"])?, 0, &["the job is stalled", cancel.as_str()])?;
+        check_output(&cluster.berth(&["operator", "doctor"])?, 11, &["stalled: job default/stuck"])?;
+        ensure!(client.metrics().await?.contains("berth_scheduler_stalled_jobs 1"));
         Ok(())
     });
 }

@@ -14,7 +14,7 @@ use crate::lineage::edges::{has_lost_input, inputs_of};
 use crate::lineage::{ALL_WINDOWS, is_materialized, materializations, rebuilds_of, tables};
 use crate::runs::RunRequest;
 use crate::store::Change;
-use crate::{State, runs, store};
+use crate::{State, notifications, runs, store};
 
 /// Maximum number of queued windows per dataset. Additional windows stay missing until a repair selects them.
 const QUEUED_MAX: u32 = 100_000;
@@ -63,6 +63,9 @@ pub(crate) fn start_window(cx: &mut Change<'_>, window: Window) {
         && tables::queued_windows::insert(cx.state, window, ()).is_none()
     {
         tables::datasets::update(cx.state, &window.dataset, |dataset| dataset.queued += 1);
+        if let Some(job) = cx.state.dataset(window.dataset).job {
+            notifications::observe_backlog(cx, job);
+        }
     }
 }
 

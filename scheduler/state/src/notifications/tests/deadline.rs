@@ -68,6 +68,8 @@ impl Fixture {
             | NotificationEvent::ApprovalRequested { .. }
             | NotificationEvent::CrashLoop { .. }
             | NotificationEvent::CrashLoopEnded
+            | NotificationEvent::Stalled { .. }
+            | NotificationEvent::StallEnded
             | NotificationEvent::UpdateFailed { .. }
             | NotificationEvent::Recovered { .. }
             | NotificationEvent::Succeeded { .. }

@@ -215,6 +215,7 @@ pub(crate) fn apply_overlap_policy(
     if overlap != Overlap::CancelOther {
         return Err(SkipReason::Overlap);
     }
+    hooks::observe_cancellation(cx, job);
     cancel_runs(cx, job, existing_runs(cx), CancelCause::NewerRun(run), None);
     Ok(())
 }
@@ -227,6 +228,7 @@ pub(crate) fn end_jitter(cx: &mut Change<'_>, handle: RunHandle) {
     match apply_overlap_policy(cx, job, handle) {
         Ok(()) => {
             park(cx, handle, RunWait::Queued);
+            hooks::observe_due_run(cx, handle);
             cx.enqueue_work(WorkItem::Admit(handle));
         }
         Err(reason) => skip_run(cx, handle, reason),

@@ -21,7 +21,7 @@ use super::{events_of, known_files, owner_of_poller, poller_of};
 use crate::runs::{RunRequest, run_id};
 use crate::store::{Change, SharedResource};
 use crate::triggers::tables;
-use crate::{runs, store};
+use crate::{notifications, runs, store};
 
 /// Limit on a tenant's pending events, as a multiple of the per-job limit, so that one stopped job cannot
 /// block the others.
@@ -157,9 +157,10 @@ pub(crate) fn recheck_event_queue(cx: &mut Change<'_>, job: JobHandle) {
 /// Starts at most one run for the job's pending events, and enqueues a work item for the next batch.
 pub(crate) fn start_event_run(cx: &mut Change<'_>, job: JobHandle) {
     cx.spend_on_reads(cx.state.event_queue(job).map_or(0, |_| runs::busy_cost(cx.state, job)));
-    let Some(batch) = cx.state.next_batch(job).filter(|_| cx.state.event_queue_blocker(job).is_none()) else {
-        return;
-    };
+    let Some(batch) = cx.state.next_batch(job) else { return };
+    if cx.state.event_queue_blocker(job).is_some() {
+        return notifications::observe_backlog(cx, job);
+    }
     // After a restore, wait until the attempts reported by agents show which runs already exist.
     if cx.state.is_frozen() || runs::check_room_for_run_of(cx.state, job).is_err() {
         return set_due(cx, job, Some(cx.now + Millis::from_secs(1)));

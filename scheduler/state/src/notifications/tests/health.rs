@@ -1,0 +1,320 @@
+//! Tests of the ways in which a job can stop running, and of healthy jobs that resemble them.
+
+use berth_types::command::reply::Reply;
+use berth_types::command::{Command, Emit, PauseRequest};
+use berth_types::fixtures::{test_job, test_task};
+use berth_types::id::{JobHandle, NodeHandle, RunHandle};
+use berth_types::job_spec::{
+    Deadline, JobSpec, JoinPolicy, Missed, Notify, Overlap, UpstreamJobs, UpstreamResult,
+};
+use berth_types::reason::EndReason;
+use berth_types::time::{Millis, Timestamp};
+
+use crate::notifications::health::{Health, Stall};
+use crate::testing::{Cluster, every, parse_job, submit};
+
+const MINUTE: u64 = 60_000;
+const NOTHING: [&str; 0] = [];
+
+struct Jobs {
+    cluster: Cluster,
+    node: NodeHandle,
+}
+
+impl Jobs {
+    fn new(specs: impl IntoIterator<Item = JobSpec>) -> Jobs {
+        let mut cluster = Cluster::new();
+        cluster.now = Timestamp(60 * MINUTE);
+        let node = cluster.node("n1");
+
+        let mut jobs = Jobs { cluster, node };
+        for spec in specs {
+            jobs.apply(spec);
+        }
+        jobs
+    }
+
+    fn apply(&mut self, spec: JobSpec) {
+        let reply = self.cluster.execute(submit(spec, None));
+        assert!(matches!(reply, Reply::Submitted { .. }), "{reply:?}");
+        self.cluster.fire_all();
+    }
+
+    fn minutes(&mut self, count: u64) {
+        for _ in 0..count {
+            self.cluster.sleep(Millis(MINUTE));
+            self.cluster.advance_all();
+            self.cluster.fire_all();
+        }
+    }
+
+    /// Lets time pass, while the runs of the named jobs succeed at once.
+    fn succeed_for(&mut self, minutes: u64, names: &[&str]) {
+        for _ in 0..minutes {
+            self.minutes(1);
+            for name in names {
+                self.finish(name, &EndReason::Succeeded);
+            }
+        }
+    }
+
+    fn handle(&self, name: &str) -> JobHandle {
+        let state = &self.cluster.state;
+        state.job_named(state.tenant_named("default").unwrap(), name).unwrap()
+    }
+
+    fn running(&self, name: &str) -> Vec<RunHandle> {
+        self.cluster.state.index().running_runs_of(self.handle(name)).collect()
+    }
+
+    fn finish(&mut self, name: &str, reason: &EndReason) {
+        for run in self.running(name) {
+            let attempt = self.cluster.place(self.cluster.task(run, 0, 0), self.node).unwrap();
+            self.cluster.end(attempt, reason.clone());
+        }
+    }
+
+    fn cancel(&mut self, name: &str) {
+        let run = self.cluster.state.run(self.running(name)[0]).id;
+        self.cluster.execute(Command::CancelRun { run, skip_finally: false });
+    }
+
+    fn set_paused(&mut self, name: &str, is_paused: bool) {
+        let pause = is_paused.then(|| PauseRequest { note: String::new(), until: None });
+        self.cluster.execute(Command::PauseJob { tenant: "default".into(), job: name.into(), pause });
+    }
+
+    fn status(&self, name: &str) -> &'static str {
+        self.cluster.state.job_health(self.handle(name)).map_or("healthy", Health::as_str)
+    }
+
+    /// Returns the job and the trigger of each notification.
+    fn sent(&self) -> Vec<String> {
+        let notifications = self.cluster.state.tables().notifications().iter();
+        notifications.map(|(_, sent)| format!("{} {}", sent.job, sent.event.as_str())).collect()
+    }
+}
+
+fn on_demand(name: &str) -> JobSpec {
+    JobSpec { notify: Some(vec![Notify::always("ops")]), ..test_job(name, vec![test_task("t", &[])]) }
+}
+
+fn scheduled(name: &str, minutes: u64, overlap: Overlap) -> JobSpec {
+    JobSpec { schedule: every(Millis(minutes * MINUTE), overlap), ..on_demand(name) }
+}
+
+fn dependent(name: &str, upstream: &[&str], join: JoinPolicy) -> JobSpec {
+    let jobs = upstream.iter().map(|job| (*job).to_owned()).collect();
+    let after = UpstreamJobs { jobs, join, on: UpstreamResult::Succeeded, ..UpstreamJobs::default() };
+    JobSpec { after: Some(after), ..on_demand(name) }
+}
+
+#[test]
+fn first_run_is_reported_at_its_third_skip_until_it_is_cancelled() {
+    let mut jobs = Jobs::new([scheduled("a", 1, Overlap::Skip)]);
+    jobs.minutes(3);
+    assert_eq!(jobs.status("a"), "healthy");
+
+    jobs.minutes(1);
+    let state = &jobs.cluster.state;
+    let text = state.job_health(jobs.handle("a")).unwrap().describe(state);
+    assert!(text.contains(&format!("berth run cancel {}", state.run(jobs.running("a")[0]).id)), "{text}");
+
+    // Neither a new schedule nor a pause removes the run that is in the way.
+    jobs.apply(scheduled("a", 2, Overlap::Skip));
+    jobs.set_paused("a", true);
+    assert_eq!(jobs.status("a"), "healthy");
+    jobs.set_paused("a", false);
+    jobs.minutes(8);
+    assert_eq!(jobs.sent(), ["a late"]);
+
+    jobs.cancel("a");
+    assert_eq!(jobs.status("a"), "healthy");
+    assert_eq!(jobs.sent(), ["a late", "a resolved"]);
+}
+
+#[test]
+fn run_may_take_twice_as_long_as_the_longest_success() {
+    let mut jobs = Jobs::new([scheduled("a", 1, Overlap::Skip), dependent("b", &["a"], JoinPolicy::SameRun)]);
+    for duration in [2, 4, 0] {
+        jobs.minutes(duration);
+        jobs.succeed_for(1, &["a", "b"]);
+    }
+
+    jobs.minutes(1 + 8);
+    assert_eq!(jobs.sent(), NOTHING);
+
+    jobs.minutes(1);
+    assert_eq!([jobs.status("a"), jobs.status("b")], ["stalled"; 2]);
+    assert_eq!(jobs.sent(), ["a late"]);
+}
+
+#[test]
+fn every_overlap_policy_reports_runs_that_never_finish_once() {
+    for overlap in
+        [Overlap::Skip, Overlap::BufferOne, Overlap::BufferAll, Overlap::AllowAll, Overlap::CancelOther]
+    {
+        for jitter in [Millis(0), Millis(MINUTE / 2)] {
+            let mut spec = scheduled("a", 1, overlap);
+            spec.schedule.as_mut().unwrap().jitter = jitter;
+            let mut jobs = Jobs::new([spec]);
+
+            jobs.minutes(8);
+            assert_eq!(jobs.status("a"), "stalled", "{overlap:?} {jitter}");
+
+            jobs.finish("a", &EndReason::Succeeded);
+            assert_eq!(jobs.sent(), ["a late", "a resolved"], "{overlap:?} {jitter}");
+        }
+    }
+}
+
+#[test]
+fn job_that_keeps_failing_slowly_is_not_reported_for_every_run() {
+    let mut jobs = Jobs::new([scheduled("a", 1, Overlap::Skip)]);
+    for minutes in [1, 1, 1, 5, 5] {
+        jobs.minutes(minutes);
+        jobs.finish("a", &EndReason::FailedExit(1));
+    }
+    assert_eq!(jobs.sent(), ["a failed"]);
+}
+
+#[test]
+fn first_runs_may_execute_side_by_side() {
+    let mut jobs = Jobs::new([scheduled("a", 1, Overlap::AllowAll)]);
+    jobs.minutes(2);
+    for run in jobs.running("a") {
+        jobs.cluster.place(jobs.cluster.task(run, 0, 0), jobs.node).unwrap();
+    }
+
+    jobs.minutes(5);
+    assert_eq!(jobs.status("a"), "healthy");
+}
+
+#[test]
+fn catching_up_after_an_outage_is_healthy() {
+    let mut spec = scheduled("a", 1, Overlap::BufferAll);
+    spec.schedule.as_mut().unwrap().catch_up.missed = Missed::All;
+    let mut jobs = Jobs::new([spec]);
+
+    jobs.cluster.sleep(Millis(5 * MINUTE));
+    jobs.minutes(2);
+    assert_eq!(jobs.status("a"), "healthy");
+}
+
+#[test]
+fn deadline_extends_the_limit_and_replaces_the_notification() {
+    let deadline = Some(Deadline { after: Millis(5 * MINUTE), cancel: false });
+    let mut jobs = Jobs::new([JobSpec { deadline, ..scheduled("a", 1, Overlap::Skip) }]);
+    jobs.minutes(6);
+    assert_eq!(jobs.status("a"), "healthy");
+
+    jobs.minutes(1);
+    assert_eq!(jobs.status("a"), "stalled");
+    assert_eq!(jobs.sent(), ["a never_started"; 2]);
+}
+
+#[test]
+fn cancelled_date_stalls_a_job_that_depends_on_its_past() {
+    let mut jobs = Jobs::new([JobSpec { depends_on_past: true, ..scheduled("a", 1, Overlap::BufferAll) }]);
+    jobs.minutes(1);
+    jobs.cancel("a");
+
+    jobs.minutes(5);
+    assert!(jobs.running("a").is_empty());
+    assert_eq!(jobs.sent(), ["a late"]);
+}
+
+#[test]
+fn events_behind_a_hung_run_stall_a_job_but_a_burst_does_not() {
+    let fields = "events: { names: [go] }\nconcurrency: 1\ntasks: [{ name: t, exec: { command: [date] } }]";
+    let mut jobs = Jobs::new([parse_job("a", fields)]);
+    let emit = |jobs: &mut Jobs, id: u32| {
+        let event =
+            Emit { tenant: "default".into(), name: "go".into(), id: id.to_string(), data: String::new() };
+        jobs.cluster.execute(Command::Emit(event));
+        jobs.minutes(5);
+    };
+
+    for id in 0..6 {
+        emit(&mut jobs, id);
+    }
+    assert_eq!(jobs.status("a"), "healthy");
+
+    jobs.minutes(60);
+    emit(&mut jobs, 6);
+    assert_eq!(jobs.status("a"), "stalled");
+}
+
+#[test]
+fn join_stalls_only_while_its_upstream_jobs_share_no_dates() {
+    let names = ["a", "b", "report"];
+    let mut jobs = Jobs::new([
+        scheduled("a", 1, Overlap::Skip),
+        scheduled("b", 5, Overlap::Skip),
+        dependent("report", &["a", "b"], JoinPolicy::SameRun),
+    ]);
+    jobs.succeed_for(15, &names);
+    assert_eq!(jobs.sent(), NOTHING);
+
+    jobs.apply(JobSpec { schedule: every(Millis(61_000), Overlap::Skip), ..on_demand("a") });
+    jobs.succeed_for(20, &names);
+    assert_eq!(jobs.cluster.state.job_stall(jobs.handle("report")), Some(Stall::Unjoined));
+
+    jobs.apply(scheduled("a", 1, Overlap::Skip));
+    jobs.succeed_for(5, &names);
+    assert_eq!(jobs.sent(), ["report late", "report resolved"]);
+}
+
+#[test]
+fn failing_upstream_job_is_reported_once_to_each_channel() {
+    let notify = Some(vec![Notify::always("team")]);
+    let mut jobs = Jobs::new([
+        scheduled("a", 1, Overlap::Skip),
+        dependent("b", &["a"], JoinPolicy::SameRun),
+        JobSpec { notify, ..dependent("c", &["b"], JoinPolicy::SameRun) },
+    ]);
+
+    for expected in ["healthy", "healthy", "stalled", "stalled"] {
+        jobs.minutes(1);
+        jobs.finish("a", &EndReason::FailedExit(1));
+        assert_eq!([jobs.status("b"), jobs.status("c")], [expected; 2]);
+    }
+    assert_eq!(jobs.sent(), ["a failed", "c late"]);
+}
+
+#[test]
+fn idle_upstream_job_blocks_all_jobs_after_it() {
+    let changes: [fn(&mut Jobs); 3] = [
+        |jobs| jobs.set_paused("a", true),
+        |jobs| jobs.apply(on_demand("a")),
+        |jobs| {
+            jobs.cluster.execute(Command::StopJob { tenant: "default".into(), job: "a".into() });
+        },
+    ];
+    for change in changes {
+        let mut jobs = Jobs::new([
+            scheduled("a", 1, Overlap::Skip),
+            scheduled("other", 1, Overlap::Skip),
+            dependent("b", &["a", "other"], JoinPolicy::Latest),
+            dependent("c", &["b"], JoinPolicy::SameRun),
+        ]);
+        assert_eq!(jobs.status("c"), "healthy");
+
+        change(&mut jobs);
+        assert_eq!([jobs.status("b"), jobs.status("c")], ["blocked"; 2]);
+
+        jobs.succeed_for(3, &["other"]);
+        assert_eq!(jobs.sent(), ["b late"]);
+    }
+}
+
+#[test]
+fn schedule_that_has_ended_is_shown_but_not_reported() {
+    let mut spec = scheduled("a", 1, Overlap::Skip);
+    spec.schedule.as_mut().unwrap().count = Some(1);
+    let mut jobs = Jobs::new([spec, dependent("b", &["a"], JoinPolicy::SameRun)]);
+
+    jobs.succeed_for(5, &["a", "b"]);
+    assert_eq!([jobs.status("a"), jobs.status("b")], ["ended"; 2]);
+    assert_eq!(jobs.sent(), NOTHING);
+}
