@@ -22,7 +22,9 @@ use berth_types::time::Timestamp;
 pub use disconnection::{Disconnection, attempt_disconnection, step_disconnection};
 pub use nodes::ExcludedNodes;
 pub use summary::{Explanation, explain_step};
-pub use unschedulable::{Obstacle, UnschedulableTask, unknown_names, unschedulable_tasks};
+pub use unschedulable::{
+    Obstacle, UnschedulableTask, unknown_names, unmatched_constraints, unschedulable_tasks,
+};
 
 /// The wait reason shown for all pending work in a restored cluster that has not been resumed yet.
 pub const AWAITING_RESUME: &str = "the cluster was restored from a backup and will not start any tasks until you run `berth \

@@ -6,6 +6,7 @@ mod references;
 mod upstream;
 mod schedule;
 pub(crate) mod services;
+mod stuck_runs;
 mod templates;
 
 use berth_planner::explain::{self, Obstacle, UnschedulableTask};
@@ -55,6 +56,7 @@ pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>,
             Severity::Error,
         ));
     }
+    violations.extend(known.and_then(|job| stuck_runs::warning(state, job)));
     violations.extend(forbidden(state, spec));
     violations.extend(missing_secret(state, &spec.tenant, spec));
     violations.extend(references::missing_semaphore(state, spec));

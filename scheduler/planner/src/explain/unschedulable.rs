@@ -3,10 +3,11 @@ use std::fmt;
 use berth_state::State;
 use berth_state::quota::Quota;
 use berth_types::job_spec::{Constraint, ConstraintOp, Count, ExecutorKind, JobSpec, TaskSpec};
-use berth_types::model::POOL_ATTRIBUTE;
+use berth_types::model::{NodeFacts, POOL_ATTRIBUTE};
 use berth_types::resources;
 
 use super::size;
+use crate::scaling;
 
 /// A task that could not be placed even in an empty cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,7 +80,7 @@ fn large_gang(state: &State, task: &TaskSpec) -> Option<Obstacle> {
     (capacity < tasks).then_some(Obstacle::Gang { tasks, capacity })
 }
 
-/// Finds pool and attribute names that are probably typos. Returns the spec field and a message for each.
+/// Finds pools, attributes and constraints that are probably typos. Returns the spec field and a message for each.
 pub fn unknown_names(state: &State, task: &TaskSpec) -> Vec<(&'static str, String)> {
     if state.tables().nodes().is_empty() {
         return Vec::new();
@@ -103,7 +104,38 @@ pub fn unknown_names(state: &State, task: &TaskSpec) -> Vec<(&'static str, Strin
             !size::any_node(state, |facts| Constraint::value_of(over, "", &facts.attributes).is_some())
         })
         .map(|over| ("spread", format!("no node has the attribute `{over}`, so `spread` has no effect")));
-    pools.chain(attribute).collect()
+
+    // An unknown pool already explains why no node matches.
+    let mut found: Vec<(&'static str, String)> = pools.collect();
+    if found.is_empty() {
+        found.extend(unmatched_constraints(state, task).map(|message| ("constraints", message)));
+    }
+    found.extend(attribute);
+    found
+}
+
+/// Returns a message if the cluster has nodes, but neither they nor those that pools could add meet a task's constraints.
+pub fn unmatched_constraints(state: &State, task: &TaskSpec) -> Option<String> {
+    let nodes = state.tables().nodes();
+    if nodes.is_empty() || task.constraints.is_empty() {
+        return None;
+    }
+
+    let matches = |name: &str, facts: &NodeFacts| {
+        task.constraints.iter().all(|constraint| match constraint.attribute.as_str() {
+            POOL_ATTRIBUTE => constraint.accepts(Some(facts.pool())),
+            _ => constraint.matches(name, &facts.attributes),
+        })
+    };
+    if nodes.iter().any(|(_, node)| matches(&node.name, &node.facts))
+        || scaling::offers(state).any(|offer| matches("", &offer.facts))
+    {
+        return None;
+    }
+
+    let constraints: Vec<String> =
+        task.constraints.iter().map(|constraint| format!("`{constraint}`")).collect();
+    Some(format!("no node matches {}", constraints.join(" and ")))
 }
 
 impl fmt::Display for UnschedulableTask {

@@ -1,46 +1,138 @@
 //! Warnings about job dependencies (`after`) that are valid but probably unintended.
 
+use std::collections::BTreeSet;
+
 use berth_calendar::{CompiledSchedule, SearchBudget};
 use berth_proto::v1::{FieldViolation, Severity};
 use berth_state::State;
 use berth_types::code::Code;
-use berth_types::id::TenantHandle;
-use berth_types::job_spec::{JobSpec, JoinPolicy, UpstreamResult};
+use berth_types::id::{JobHandle, TenantHandle};
+use berth_types::job_spec::{JobSpec, UpstreamJobs};
 use berth_types::time::{Millis, Timestamp};
 
 use super::violation;
 
 /// Maximum number of iterations when searching for a scheduled time common to all schedules.
 const ITERATIONS_MAX: usize = 1_000;
+/// Maximum number of jobs that one search visits.
+const VISITED_MAX: usize = 200;
 
-/// Warns if the upstream jobs share no scheduled time, in which case the job would never start.
+/// Warns if the job, or one that depends on it, would never start once the spec is applied.
 pub(super) fn warnings(
     state: &State,
     tenant: TenantHandle,
     spec: &JobSpec,
     now: Timestamp,
-) -> Option<FieldViolation> {
-    let after = spec.after.as_ref()?;
-    if after.join != JoinPolicy::SameRun || after.on != UpstreamResult::Succeeded || after.jobs.len() < 2 {
-        return None;
-    }
-    let mut plans = Vec::new();
-    let mut budget = SearchBudget::default();
-    for name in &after.jobs {
-        let upstream = state.spec(state.job(state.job_named(tenant, name)?).spec);
-        let when = &upstream.schedule.as_ref()?.when;
-        plans.push(budget.compile(when, state.schedule_owner(tenant, name, when))?);
-    }
-    if share_scheduled_time(&plans, now, &mut budget)? {
-        return None;
-    }
-    let message = format!(
-        "upstream jobs {} have no scheduled time in common, so this job would never start",
-        after.jobs.join(" and ")
-    );
-    let help = "set `join: latest` to start this job whenever all upstream jobs have succeeded since its \
+) -> Vec<FieldViolation> {
+    let mut graph = Graph { state, tenant, changed: spec, now, budget: SearchBudget::default() };
+    let mut warnings = Vec::new();
+    let mut warn = |path: &str, message: String, help: &str| {
+        warnings.push(violation(path.into(), Code::ScheduleRange, message, help, Severity::Warning));
+    };
+
+    if let Some(conflict) = graph.find_conflict(&spec.name) {
+        let help = "set `join: latest` to start this job whenever all upstream jobs have succeeded since its \
             last run";
-    Some(violation("after".into(), Code::ScheduleRange, message, help, Severity::Warning))
+        warn("after", format!("{conflict}, so this job would never start"), help);
+        return warnings;
+    }
+
+    let Some(job) = state.job_named(tenant, &spec.name) else { return warnings };
+    let old = state.spec(state.job(job).spec);
+    if old.schedule == spec.schedule && old.after == spec.after {
+        return warnings;
+    }
+
+    let path = if spec.schedule.is_some() { "schedule" } else { "name" };
+    let loses_schedule = old.schedule.is_some() && spec.schedule.is_none();
+    for downstream in state.downstream_of(job).map(|downstream| state.job(downstream)) {
+        // A downstream job with a schedule has `join: window`, which reads this job's scheduled times.
+        let needs_schedule = state.spec(downstream.spec).schedule.is_some();
+        if spec.is_only_run_on_demand() || (loses_schedule && needs_schedule) {
+            let message = format!(
+                "job `{}` runs after this job, and would no longer start automatically",
+                downstream.name
+            );
+            warn(path, message, "keep this job's trigger, or change that job's `after`");
+        }
+    }
+
+    for downstream in descendants(state, job) {
+        let name = &state.job(downstream).name;
+        if let Some(conflict) = graph.find_conflict(name) {
+            let help = format!("unless the other schedules change as well, set `join: latest` in `{name}`");
+            warn(path, format!("{conflict}, so job `{name}` would never start"), &help);
+        }
+    }
+    warnings
+}
+
+/// Returns a job's direct and indirect downstream jobs, up to a limit.
+fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> {
+    let mut found = BTreeSet::new();
+    let mut pending = vec![job];
+    while found.len() < VISITED_MAX
+        && let Some(job) = pending.pop()
+    {
+        pending.extend(state.downstream_of(job).filter(|downstream| found.insert(*downstream)));
+    }
+    found
+}
+
+/// A tenant's jobs as they would be once `changed` is applied.
+struct Graph<'a> {
+    state: &'a State,
+    tenant: TenantHandle,
+    changed: &'a JobSpec,
+    now: Timestamp,
+    budget: SearchBudget,
+}
+
+impl<'a> Graph<'a> {
+    fn spec(&self, name: &str) -> Option<&'a JobSpec> {
+        if name == self.changed.name {
+            return Some(self.changed);
+        }
+
+        let state = self.state;
+        let spec: &JobSpec = state.spec(state.job(state.job_named(self.tenant, name)?).spec);
+        Some(spec)
+    }
+
+    /// Returns the upstream jobs that must all succeed for the same logical date.
+    fn join(&self, name: &str) -> Option<&'a UpstreamJobs> {
+        self.spec(name)?.after.as_ref().filter(|after| after.joins_by_date())
+    }
+
+    /// Returns a message if the schedules from which a join gets its logical dates have no time in common.
+    fn find_conflict(&mut self, name: &str) -> Option<String> {
+        let after = self.join(name).filter(|after| after.jobs.len() > 1)?;
+        let mut pending: Vec<&str> = after.jobs.iter().rev().map(String::as_str).collect();
+        let mut visited = BTreeSet::new();
+        let mut sources = Vec::new();
+        let mut plans = Vec::new();
+
+        while visited.len() < VISITED_MAX
+            && let Some(name) = pending.pop()
+        {
+            if !visited.insert(name) {
+                continue;
+            }
+
+            if let Some(schedule) = &self.spec(name)?.schedule {
+                let owner = self.state.schedule_owner(self.tenant, name, &schedule.when);
+                plans.push(self.budget.compile(&schedule.when, owner)?);
+                sources.push(name);
+            } else if let Some(after) = self.join(name) {
+                pending.extend(after.jobs.iter().rev().map(String::as_str));
+            }
+        }
+
+        if share_scheduled_time(&plans, self.now, &mut self.budget)? {
+            return None;
+        }
+        Some(format!("upstream jobs {} have no scheduled time in common", sources.join(" and ")))
+    }
 }
 
 /// Returns whether the schedules have a scheduled time in common, or `None` if one of them runs out of
@@ -61,4 +153,47 @@ fn share_scheduled_time(
         }
     }
     Some(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_state::testing::{Cluster, submit};
+
+    use super::*;
+
+    const AT_THREE: &str = "schedule: { cron: '0 3 * * *' }";
+
+    fn job(name: &str, trigger: &str) -> JobSpec {
+        let tasks = "tasks: [{ name: t, exec: { command: [date] } }]";
+        let text = format!("apiVersion: berth/v1\nkind: Job\nname: {name}\n{trigger}\n{tasks}\n");
+        berth_spec::parse(text.as_bytes(), name)
+            .unwrap_or_else(|report| panic!("{}", report.render(false)))
+            .job
+    }
+
+    #[test]
+    fn change_rechecks_the_jobs_that_depend_on_it() {
+        let mut cluster = Cluster::new();
+        for (name, trigger) in [
+            ("orders", AT_THREE),
+            ("users", AT_THREE),
+            ("clean", "after: [users]"),
+            ("report", "after: [orders, clean]"),
+        ] {
+            cluster.execute(submit(job(name, trigger), None));
+        }
+        let tenant = cluster.state.tenant_named("default").unwrap();
+
+        for (name, trigger, count) in [
+            ("orders", "schedule: { cron: '30 2 * * *' }", 1),
+            ("users", "schedule: { cron: '0 3 * * *', timezone: Asia/Tokyo }", 1),
+            ("orders", "", 1),
+            ("orders", "schedule: { cron: '0 * * * *' }", 0),
+            ("orders", "after: [users]", 0),
+        ] {
+            let found = warnings(&cluster.state, tenant, &job(name, trigger), cluster.now);
+            assert_eq!(found.len(), count, "{name} with {trigger}: {found:?}");
+            assert!(found.iter().all(|warning| warning.message.contains("job `report`")), "{found:?}");
+        }
+    }
 }

@@ -90,7 +90,12 @@ fn names_tenant_with_lending_limit() {
 #[test]
 fn detects_misspelled_pools_and_attributes() {
     let cluster = cluster(TenantPolicy::default(), TenantPolicy::default(), task(1, 1));
-    for (constraint, over, typos) in [("pool == brust", "dcc", 2), ("pool == default", "name", 0)] {
+    for (constraint, over, typos) in [
+        ("pool == brust", "dcc", 2),
+        ("pool == default", "name", 0),
+        ("class == bd", "name", 1),
+        ("class != bd", "name", 0),
+    ] {
         let mut task = TaskSpec { constraints: vec![Constraint::parse(constraint).unwrap()], ..task(1, 1) };
         task.placement.spread = Some(Spread { over: over.into(), shares: [].into() });
         assert_eq!(unknown_names(&cluster.state, &task).len(), typos);
