@@ -4,6 +4,7 @@ use std::fmt::Debug;
 
 use jiff::civil::{Date, DateTime, Time};
 
+use crate::pattern::fields::CronDays;
 use crate::zone::Precision;
 
 /// A set of civil times.
@@ -45,17 +46,10 @@ impl ParsedPattern {
     }
 }
 
-/// A predicate on dates.
-pub(crate) trait Days: Debug + Send + Sync {
-    /// Returns false if no day can match in the month that starts on `first`.
-    fn has_month(&self, first: Date) -> bool;
-    fn has_day(&self, date: Date) -> bool;
-}
-
 /// A pattern that matches the same times of day on every matching date.
 #[derive(Debug)]
-pub(crate) struct DaysAndTimes<D> {
-    pub(crate) days: D,
+pub(crate) struct DaysAndTimes {
+    pub(crate) days: CronDays,
     pub(crate) times: Times,
 }
 
@@ -63,7 +57,7 @@ pub(crate) struct DaysAndTimes<D> {
 /// exhaustive.
 const SEARCH_YEARS: i16 = 400;
 
-impl<D: Days> CivilPattern for DaysAndTimes<D> {
+impl CivilPattern for DaysAndTimes {
     fn next(&self, from: DateTime) -> Option<DateTime> {
         let last_year = from.year().saturating_add(SEARCH_YEARS);
         let mut date = from.date();
@@ -101,7 +95,7 @@ impl<D: Days> CivilPattern for DaysAndTimes<D> {
     }
 }
 
-impl<D: Days> DaysAndTimes<D> {
+impl DaysAndTimes {
     fn has_date(&self, date: Date) -> bool {
         self.days.has_month(date.first_of_month()) && self.days.has_day(date)
     }

@@ -61,7 +61,7 @@ pub fn warnings(when: &Recurrence) -> Vec<ScheduleDiagnostic> {
     let warn = |pattern: &Pattern| match pattern {
         Pattern::Cron(text) => warn_ambiguous_days(text),
         Pattern::Iso(text) => warn_conflicting_offset(text, &when.timezone),
-        Pattern::Every(_) | Pattern::At(_) | Pattern::Quartz(_) | Pattern::Calendar(_) => None,
+        Pattern::Every(_) | Pattern::At(_) | Pattern::Quartz(_) => None,
     };
     let found = |patterns: &[Pattern], part: fn(usize) -> Part| {
         let found = patterns.iter().enumerate();

@@ -1,9 +1,9 @@
-//! Schedule evaluation. This crate parses cron, interval and calendar patterns and computes their fire times,
+//! Schedule evaluation. This crate parses cron and interval patterns and computes their fire times,
 //! taking time zones and daylight saving transitions into account.
 //!
 //! ```text
-//!   text ── unix, quartz, systemd ──> pattern on civil time ── wall_clock ──┐
-//!        ── iso, every ─────────────────────────────────────────────────────┴──> fire times
+//!   text ── unix, quartz ──> pattern on civil time ── wall_clock ──┐
+//!        ── iso, every ────────────────────────────────────────────┴──> fire times
 //!
 //!   Recurrence ──> CompiledSchedule (patterns, exceptions, bounds) <── ScheduleCache (used by the leader)
 //! ```

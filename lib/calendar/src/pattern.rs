@@ -1,11 +1,10 @@
-//! Parses a schedule pattern. Each submodule implements one syntax: Unix cron, Quartz cron, systemd calendar events,
+//! Parses a schedule pattern. Each submodule implements one syntax: Unix cron, Quartz cron,
 //! ISO 8601 intervals, or a fixed interval.
 
 mod every;
 pub(crate) mod fields;
 pub(crate) mod iso;
 mod quartz;
-mod systemd;
 pub(crate) mod unix;
 
 use berth_types::code::Code;
@@ -54,25 +53,21 @@ impl Source {
         dst: Dst,
         owner: ScheduleOwner<'_>,
     ) -> Result<Source, ScheduleDiagnostic> {
-        let (text, parsed, pattern_zone) = match pattern {
+        let (text, parsed) = match pattern {
             Pattern::Every(period) => return Every::new(*period, Millis(0)).map(Source::Every),
             Pattern::At(at) => return Ok(Source::At(*at)),
             Pattern::Iso(text) => return Interval::parse(text, zone).map(Source::Iso),
             Pattern::Cron(text) | Pattern::Quartz(text) if text.starts_with('@') => {
                 match parse_macro(text)? {
                     Macro::Source(source) => return Ok(source),
-                    Macro::Cron(long) => (text, unix::parse(long, owner)?, None),
+                    Macro::Cron(long) => (text, unix::parse(long, owner)?),
                 }
             }
-            Pattern::Cron(text) => (text, unix::parse(text, owner)?, None),
-            Pattern::Quartz(text) => (text, quartz::parse(text)?, None),
-            Pattern::Calendar(text) => {
-                let (parsed, zone) = systemd::parse(text)?;
-                (text, parsed, zone)
-            }
+            Pattern::Cron(text) => (text, unix::parse(text, owner)?),
+            Pattern::Quartz(text) => (text, quartz::parse(text)?),
         };
         ensure_fires(text, &parsed)?;
-        let zone = pattern_zone.or(zone.cloned()).unwrap_or(TimeZone::UTC);
+        let zone = zone.cloned().unwrap_or(TimeZone::UTC);
         Ok(Source::WallClock(WallClock::new(parsed, zone, dst == Dst::Literal)))
     }
 

@@ -36,7 +36,7 @@ proptest! {
 
     #[test]
     fn arbitrary_input_never_panics(text in "[-+*/?#@,.:~0-9A-Zaz() ]{0,24}|\\PC{0,24}|R[0-9]?/2026-01-31/P[0-9YMWDTHS.]{1,20}") {
-        for pattern in [Pattern::Cron, Pattern::Quartz, Pattern::Iso, Pattern::Calendar] {
+        for pattern in [Pattern::Cron, Pattern::Quartz, Pattern::Iso] {
             if let Ok(plan) = CompiledSchedule::new(&Recurrence::new(pattern(text.clone())), OWNER) {
                 let next = plan.next_after(START);
                 prop_assert!(next.is_none_or(|next| next.at > START), "{next:?}");
@@ -171,11 +171,6 @@ fn rejects_invalid_patterns_with_help() {
         "R/2008-03-01/2009-03-01",
     ] {
         text.push_str(&diagnostics_of(&Recurrence::new(Pattern::Iso(iso.into()))));
-    }
-    for calendar in
-        ["*:*/15", "Fri..Mon 10:00", "10", "*-02-30", "24:00", "10:00 Berlin", "Mon Tue 10:00", ""]
-    {
-        text.push_str(&diagnostics_of(&Recurrence::new(Pattern::Calendar(calendar.into()))));
     }
     insta::assert_snapshot!(text);
 }

@@ -22,7 +22,6 @@ fn check(vector: &Value) -> Result<(), String> {
     let pattern = match &*text("kind") {
         "cron" => Pattern::Cron(text("expr")),
         "iso8601" => Pattern::Iso(text("expr")),
-        "calendar" => Pattern::Calendar(text("expr")),
         other => panic!("{other}"),
     };
     let dst = if text("dst") == "literal" { Dst::Literal } else { Dst::Vixie };

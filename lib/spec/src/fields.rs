@@ -181,7 +181,7 @@ object! {
 }
 
 object! {
-    /// Times at which a job starts automatically: the union of `every`, `at`, `cron`, `iso` and `calendar`.
+    /// Times at which a job starts automatically: the union of `every`, `at`, `cron` and `iso`.
     /// Each accepts a single value or a list.
     ScheduleFields, "schedule" {
         /// Fixed interval of at least `1s`, aligned to the Unix epoch.
@@ -195,8 +195,6 @@ object! {
         optional dialect: DialectWord = "unix";
         /// ISO 8601 repeating interval, such as `R/2026-01-31T02:00:00/P1M`.
         optional iso: OneOrMore<Expression>, aka "iso8601", aka "repeat";
-        /// systemd calendar expression, such as `Mon..Fri 09:00`.
-        optional calendar: OneOrMore<Expression>, aka "oncalendar", aka "on_calendar", aka "systemd";
         /// Exclusions. A scheduled time is skipped if it also matches one of these patterns.
         optional except: ExceptFields, aka "exclude", aka "exclusions", aka "without";
         /// Restricts the schedule to business days. Either the name of a calendar from `berth calendar list`, or a
@@ -253,8 +251,6 @@ object! {
         optional cron: OneOrMore<Expression>, aka "crontab";
         /// ISO 8601 repeating interval.
         optional iso: OneOrMore<Expression>, aka "iso8601", aka "repeat";
-        /// systemd calendar expression.
-        optional calendar: OneOrMore<Expression>, aka "oncalendar", aka "on_calendar", aka "systemd";
     }
 }
 

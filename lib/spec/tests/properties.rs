@@ -168,9 +168,6 @@ fn random_patterns(rng: &mut Rng, cron: fn(String) -> Pattern, min: u64) -> Vec<
     for _ in 0..rng.below(2) {
         patterns.push(Pattern::Iso("R/2026-01-31T02:00:00+01:00/P1M".to_owned()));
     }
-    for _ in 0..rng.below(2) {
-        patterns.push(Pattern::Calendar(format!("Mon..Fri {}:00", rng.below(24))));
-    }
     patterns
 }
 

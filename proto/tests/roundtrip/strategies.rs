@@ -308,7 +308,6 @@ fn schedule() -> impl Strategy<Value = Schedule> {
             name().prop_map(Pattern::Cron),
             name().prop_map(Pattern::Quartz),
             name().prop_map(Pattern::Iso),
-            name().prop_map(Pattern::Calendar),
         ]
     };
     let when = (

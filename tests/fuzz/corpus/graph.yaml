@@ -13,7 +13,6 @@ schedule:
   at: "2030-01-01T00:00:00Z"
   cron: "0 2 * * *"
   iso: R/2026-01-31T02:00:00/P1M
-  calendar: Mon..Fri 09:00
   except: { cron: "* * 24 12 *" }
   timezone: Europe/Berlin
   not_after: "2100-01-01T00:00:00Z"

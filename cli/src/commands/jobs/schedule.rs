@@ -72,9 +72,6 @@ struct Expression {
     /// ISO 8601 repeating interval (e.g. R/2026-01-31T02:00:00/P1M)
     #[arg(long, value_name = "INTERVAL")]
     iso: Option<String>,
-    /// systemd calendar expression (e.g. "Mon..Fri 09:00")
-    #[arg(long, value_name = "EXPRESSION")]
-    calendar: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, ValueEnum)]
@@ -141,12 +138,11 @@ impl Schedule {
 
 impl Preview {
     fn when(&self) -> Recurrence {
-        let Expression { cron, iso, calendar } = &self.pattern;
-        let pattern = match (cron, iso, self.dialect) {
-            (Some(text), _, Dialect::Unix) => Pattern::Cron(text.clone()),
-            (Some(text), _, Dialect::Quartz) => Pattern::Quartz(text.clone()),
-            (None, Some(text), _) => Pattern::Iso(text.clone()),
-            (None, None, _) => Pattern::Calendar(calendar.clone().unwrap_or_default()),
+        let Expression { cron, iso } = &self.pattern;
+        let pattern = match (cron, self.dialect) {
+            (Some(text), Dialect::Unix) => Pattern::Cron(text.clone()),
+            (Some(text), Dialect::Quartz) => Pattern::Quartz(text.clone()),
+            (None, _) => Pattern::Iso(iso.clone().unwrap_or_default()),
         };
         let dst = match self.dst {
             DstRule::Vixie => Dst::Vixie,

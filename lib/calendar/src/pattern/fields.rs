@@ -5,7 +5,7 @@ use croner::{CronComponent, CronPattern, Weekday};
 use jiff::civil::Date;
 
 use crate::ScheduleDiagnostic;
-use crate::civil::{Days, DaysAndTimes, Times};
+use crate::civil::{DaysAndTimes, Times};
 use crate::diagnostic::quote;
 
 /// All seven fields of an expression, from seconds to years.
@@ -65,14 +65,15 @@ pub(crate) struct CronDays {
     by_length: Vec<CronPattern>,
 }
 
-impl Days for CronDays {
-    fn has_month(&self, first: Date) -> bool {
+impl CronDays {
+    /// Returns false if no day can match in the month that starts on `first`.
+    pub(crate) fn has_month(&self, first: Date) -> bool {
         let pattern = &self.by_length[0];
         pattern.year_match(first.year().into()) == Ok(true)
             && pattern.month_match(first.month().unsigned_abs().into()) == Ok(true)
     }
 
-    fn has_day(&self, date: Date) -> bool {
+    pub(crate) fn has_day(&self, date: Date) -> bool {
         let length = usize::from(date.days_in_month().unsigned_abs());
         let pattern = self.by_length.get(length - 28).unwrap_or(&self.by_length[0]);
         let weekday = date.weekday().to_sunday_zero_offset().unsigned_abs();
@@ -107,7 +108,7 @@ pub(crate) fn parse(
     parser: CronParser,
     fields: &Fields,
     original: &Fields,
-) -> Result<DaysAndTimes<CronDays>, ScheduleDiagnostic> {
+) -> Result<DaysAndTimes, ScheduleDiagnostic> {
     // `croner` does not support `L-3`, but for a given month length it is an ordinary day number.
     let lengths = if fields[DAY].contains("L-") { 28..=31 } else { 31..=31 };
     let by_length = lengths.map(|length| parser.parse(&resolve_last_days(length, fields).join(" ")));

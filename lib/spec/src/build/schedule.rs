@@ -13,7 +13,6 @@ struct PatternFields<'a> {
     at: &'a Slot<OneOrMore<DateTime>>,
     cron: &'a Slot<OneOrMore<Expression>>,
     iso: &'a Slot<OneOrMore<Expression>>,
-    calendar: &'a Slot<OneOrMore<Expression>>,
 }
 
 /// A schedule built from only the valid fields.
@@ -29,8 +28,8 @@ pub(crate) struct PartialSchedule {
 
 impl ScheduleFields {
     pub(crate) fn to_partial(&self) -> PartialSchedule {
-        let ScheduleFields { every, at, cron, iso, calendar, .. } = self;
-        let fields = PatternFields { every, at, cron, iso, calendar };
+        let ScheduleFields { every, at, cron, iso, .. } = self;
+        let fields = PatternFields { every, at, cron, iso };
         let is_quartz = self.dialect.value().is_some_and(|dialect| dialect.0 == "quartz");
         let patterns = fields.patterns(is_quartz);
         let except = self.except.value().map(|except| except.patterns(is_quartz)).unwrap_or_default();
@@ -51,8 +50,8 @@ impl ScheduleFields {
 
 impl ExceptFields {
     fn patterns(&self, is_quartz: bool) -> Vec<Spanned<Pattern>> {
-        let ExceptFields { every, at, cron, iso, calendar, .. } = self;
-        PatternFields { every, at, cron, iso, calendar }.patterns(is_quartz)
+        let ExceptFields { every, at, cron, iso, .. } = self;
+        PatternFields { every, at, cron, iso }.patterns(is_quartz)
     }
 }
 
@@ -66,16 +65,15 @@ impl PatternFields<'_> {
             to_patterns(self.at, |time| Pattern::At(time.0)),
             to_patterns(self.cron, text(cron)),
             to_patterns(self.iso, text(Pattern::Iso)),
-            to_patterns(self.calendar, text(Pattern::Calendar)),
         ]
         .concat()
     }
 
     fn has_invalid_field(&self) -> bool {
-        let PatternFields { every, at, cron, iso, calendar } = self;
+        let PatternFields { every, at, cron, iso } = self;
         matches!(every, Slot::Invalid)
             || matches!(at, Slot::Invalid)
-            || [cron, iso, calendar].iter().any(|slot| matches!(slot, Slot::Invalid))
+            || [cron, iso].iter().any(|slot| matches!(slot, Slot::Invalid))
     }
 }
 

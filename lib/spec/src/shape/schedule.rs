@@ -26,7 +26,7 @@ pub(crate) struct Interval(pub(crate) Millis);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DateTime(pub(crate) Timestamp);
 
-/// A cron, ISO 8601 or calendar expression. The `calendar` crate parses it once the rest of the schedule is
+/// A cron or ISO 8601 expression. The `calendar` crate parses it once the rest of the schedule is
 /// known.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Expression(pub(crate) String);

@@ -7,7 +7,7 @@ use berth_types::time::business::BusinessDays;
 use super::node::{Map, Node, list, plain, quoted};
 
 /// Pattern kinds, in spec field order.
-const KINDS: [&str; 5] = ["every", "at", "cron", "iso", "calendar"];
+const KINDS: [&str; 4] = ["every", "at", "cron", "iso"];
 
 /// Returns a schedule's fields as (spec key, YAML value) pairs, as written by [`super::to_yaml`]. Fields at
 /// their default are omitted.
@@ -59,9 +59,7 @@ fn value(pattern: &Pattern) -> Node {
     match pattern {
         Pattern::Every(interval) => plain(interval),
         Pattern::At(timestamp) => quoted(timestamp.rfc3339()),
-        Pattern::Cron(text) | Pattern::Quartz(text) | Pattern::Iso(text) | Pattern::Calendar(text) => {
-            quoted(text)
-        }
+        Pattern::Cron(text) | Pattern::Quartz(text) | Pattern::Iso(text) => quoted(text),
     }
 }
 

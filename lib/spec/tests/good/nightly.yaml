@@ -4,7 +4,6 @@ name: nightly
 schedule:
   cron: [0 2 * * MON-FRI, 0 6 * * SAT]
   at: 2026-12-01T02:00:00+01:00
-  calendar: ["Sun *-*-1..7 09:00"]
   except:
     cron: ["* * 24-26 12 *"]
   timezone: Europe/Berlin

@@ -231,7 +231,7 @@ fn check_pattern(list: &str, pattern: &Pattern) -> Checked {
     match pattern {
         Pattern::Every(interval) => duration(field, *interval, limits::INTERVAL),
         Pattern::At(time) => in_range(field, Some(time.0), limits::TIME),
-        Pattern::Cron(text) | Pattern::Quartz(text) | Pattern::Iso(text) | Pattern::Calendar(text) => {
+        Pattern::Cron(text) | Pattern::Quartz(text) | Pattern::Iso(text) => {
             at_most(field, text.len(), PATTERN_BYTES_MAX)
         }
     }

@@ -79,8 +79,6 @@ pub enum Pattern {
     Quartz(String),
     /// An ISO 8601 repeating interval, such as `R/2026-01-31T02:00:00/P1M`.
     Iso(String),
-    /// A systemd calendar expression, such as `Mon..Fri 09:00`.
-    Calendar(String),
 }
 
 canonical!(enum Pattern {
@@ -89,7 +87,6 @@ canonical!(enum Pattern {
     3: Cron(text),
     4: Quartz(text),
     5: Iso(text),
-    6: Calendar(text),
 });
 
 /// The behavior of cron patterns at daylight saving transitions.
@@ -212,7 +209,6 @@ impl Pattern {
             Pattern::At(_) => "at",
             Pattern::Cron(_) | Pattern::Quartz(_) => "cron",
             Pattern::Iso(_) => "iso",
-            Pattern::Calendar(_) => "calendar",
         }
     }
 }
@@ -225,7 +221,7 @@ impl fmt::Display for Pattern {
             Pattern::Every(interval) => write!(f, "{interval}"),
             Pattern::At(time) => f.write_str(&time.rfc3339()),
             Pattern::Quartz(text) => write!(f, "{text} (quartz)"),
-            Pattern::Cron(text) | Pattern::Iso(text) | Pattern::Calendar(text) => f.write_str(text),
+            Pattern::Cron(text) | Pattern::Iso(text) => f.write_str(text),
         }
     }
 }

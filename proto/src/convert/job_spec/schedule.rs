@@ -54,7 +54,6 @@ fn pattern(pattern: v1::Pattern) -> Result<Pattern, Error> {
         Wire::Cron(expression) => Pattern::Cron(expression),
         Wire::Quartz(expression) => Pattern::Quartz(expression),
         Wire::Iso(expression) => Pattern::Iso(expression),
-        Wire::Calendar(expression) => Pattern::Calendar(expression),
     })
 }
 
@@ -93,7 +92,6 @@ fn pattern_to_proto(pattern: &Pattern) -> v1::Pattern {
         Pattern::Cron(expression) => Wire::Cron(expression.clone()),
         Pattern::Quartz(expression) => Wire::Quartz(expression.clone()),
         Pattern::Iso(expression) => Wire::Iso(expression.clone()),
-        Pattern::Calendar(expression) => Wire::Calendar(expression.clone()),
     };
     v1::Pattern { pattern: Some(pattern) }
 }

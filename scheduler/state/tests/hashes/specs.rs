@@ -150,7 +150,6 @@ fn patterns() -> Vec<Pattern> {
         Pattern::Cron("0 2 * * *".into()),
         Pattern::Quartz("0 0 2 * * ?".into()),
         Pattern::Iso("R/2026-01-31/P1M".into()),
-        Pattern::Calendar("daily".into()),
     ]
 }
 

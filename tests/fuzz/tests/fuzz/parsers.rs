@@ -174,7 +174,6 @@ fn hostile_schedules_are_safe() {
     check_schedules(Pattern::Cron, &unix);
     check_schedules(Pattern::Quartz, &["0 0/5 2 ? * 2-6", "0 0 2 ? * 6#3"]);
     check_schedules(Pattern::Iso, &["R5/2026-01-31T02:00:00/P1M"]);
-    check_schedules(Pattern::Calendar, &["Mon..Fri *-*-1..7 09:00/15", "2026-02~03"]);
 }
 
 #[test]
