@@ -86,7 +86,7 @@ pub(crate) enum Command {
     /// Manage business calendars: the working days and holidays of schedules
     #[command(subcommand)]
     Calendar(calendar::Calendar),
-    /// Convert a crontab, or Chronos, Slurm or Nomad jobs, to job specs
+    /// Convert a crontab or Chronos jobs to job specs
     #[command(subcommand)]
     Import(import::Import),
     /// Copy files between this host and data stores, without a server

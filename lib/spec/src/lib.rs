@@ -42,7 +42,6 @@ pub use crate::parse::{Parsed, is_spec, parse, too_long};
 pub use crate::schema::explain::{NoSuchField, explain, field_paths};
 pub use crate::schema::{json_schema, reference};
 pub use crate::shape::job::TODO;
-pub use crate::shape::secret::looks_like_secret;
 pub use crate::shape::standalone::{ParseValueError, parse_amount, parse_duration};
 pub use crate::syntax::source::{Source, Span};
 pub use crate::tenants::parse_tenants;

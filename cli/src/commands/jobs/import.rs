@@ -13,12 +13,8 @@ mod shell;
 
 mod chronos;
 mod crontab;
-mod nomad;
-mod slurm;
 #[cfg(test)]
 mod tests;
-
-use std::path::Path;
 
 use clap::Subcommand;
 
@@ -35,10 +31,6 @@ pub(crate) enum Import {
     Crontab(Crontab),
     /// Convert Chronos jobs (JSON) to job specs, and report what could not be converted
     Chronos(Files),
-    /// Convert a Slurm batch script to a job spec, and report what could not be converted
-    Slurm(Files),
-    /// Convert a Nomad batch job (JSON) to a job spec, and report what could not be converted
-    Nomad(Files),
 }
 
 impl Import {
@@ -49,26 +41,17 @@ impl Import {
 
     fn files(&self) -> &Files {
         match self {
-            Import::Crontab(Crontab { files, .. })
-            | Import::Chronos(files)
-            | Import::Slurm(files)
-            | Import::Nomad(files) => files,
+            Import::Crontab(Crontab { files, .. }) | Import::Chronos(files) => files,
         }
     }
 
     fn drafts(&self, text: &str) -> Result<Vec<Draft>, Failure> {
-        let Files { file, prefix, .. } = self.files();
-        let stem = Path::new(file).file_stem().unwrap_or_default().to_string_lossy();
-        let (drafts, help) = match self {
-            Import::Crontab(crontab) => return crontab.drafts(text),
-            Import::Chronos(_) => {
-                (chronos::read(text, prefix), "pass one job, or the list returned by /scheduler/jobs")
-            }
-            Import::Slurm(_) => (slurm::read(text, &stem), "pass a single-job script that `sbatch` accepts"),
-            Import::Nomad(_) => (nomad::read(text), "nomad job run -output JOB.hcl | berth import nomad -"),
-        };
-        drafts.map_err(|reason| {
-            Failure::new(Exit::InvalidSpec, None, format!("cannot import `{file}`: {reason}")).help(help)
-        })
+        match self {
+            Import::Crontab(crontab) => crontab.drafts(text),
+            Import::Chronos(Files { file, prefix, .. }) => chronos::read(text, prefix).map_err(|reason| {
+                Failure::new(Exit::InvalidSpec, None, format!("cannot import `{file}`: {reason}"))
+                    .help("pass one job, or the list returned by /scheduler/jobs")
+            }),
+        }
     }
 }

@@ -93,7 +93,7 @@ pub(crate) fn check(entry: &Entry, value: &Template, reader: &mut Reader<'_>) {
 }
 
 /// Returns true if a variable with this name and literal value would trigger the plaintext secret warning.
-pub fn looks_like_secret(name: &str, value: &str) -> bool {
+pub(crate) fn looks_like_secret(name: &str, value: &str) -> bool {
     secret_reason(name, value, true).is_some()
 }
 

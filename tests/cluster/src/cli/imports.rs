@@ -17,22 +17,15 @@ fn imported_jobs_behave_like_the_originals_or_cannot_be_applied() {
             lake.display()
         );
         fs::write(shell.dir.join("shop"), crontab)?;
-        let script = format!("#!/bin/sh\necho $SLURM_JOBID $SLURM_JOB_ID > {}/slurm\n", lake.display());
-        fs::write(shell.dir.join("ids.sbatch"), script)?;
         for step in [
             "berth import crontab shop --timezone UTC # exit code 3\nshop-tee.yaml\n--user-column",
             "berth job apply shop-deploy.yaml # exit code 3\nunresolved `todo`…--user-column",
             "berth job run shop-tee.yaml --wait",
-            "berth import slurm ids.sbatch",
-            "berth job run ids.yaml --wait",
         ] {
             run_step(step, shell).await?;
         }
         let written = fs::read_to_string(lake.join("cron"))?;
         ensure!(written == "/srv/shop/var /usr/bin:/bin UTC\none\ntwo\n", "{written:?}");
-        let written = fs::read_to_string(lake.join("slurm"))?;
-        let ids: Vec<&str> = written.split_whitespace().collect();
-        ensure!(ids.len() == 2 && ids[0] == ids[1], "{written:?}");
         Ok(())
     });
 }

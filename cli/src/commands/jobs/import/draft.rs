@@ -9,7 +9,6 @@ pub(super) const DOWNLOAD: &str =
     "downloads require a checksum; list the download in `files` with `url` and `checksum`";
 pub(super) const USER: &str = "each run gets its own user; set `security.user` to override it";
 pub(super) const NODES: &str = "give the matching nodes an attribute, and select it in `constraints`";
-pub(super) const POOL: &str = "put these nodes in a pool, and set `constraints: [pool == NAME]`";
 pub(super) const VOLUMES: &str =
     "tasks can access only their `volumes` and the host paths that the node policy allows";
 pub(super) const NETWORK: &str = "each task has a private network; see `berth explain tasks.network`";
@@ -56,7 +55,7 @@ pub(super) fn literal(text: &str) -> String {
     text.replace("${", "$${")
 }
 
-/// The distinct variable names in `text` that start with a prefix such as `SLURM_`.
+/// The distinct variable names in `text` that start with a prefix such as `MESOS_`.
 pub(super) fn variables<'a>(text: &'a str, prefix: &str) -> BTreeSet<&'a str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| word.starts_with(prefix)).collect()

@@ -19,7 +19,7 @@ pub(super) struct Reasons {
 
 impl Reasons {
     /// Reports the field `name` as `what`, if either table lists it.
-    pub(super) fn explain(&self, name: &str, what: &str) -> Option<Unsupported> {
+    fn explain(&self, name: &str, what: &str) -> Option<Unsupported> {
         let find =
             |table: &Table| table.iter().find(|(names, _)| names.contains(&name)).map(|(_, reason)| *reason);
         let blocking = find(self.blocking).map(|reason| Unsupported::new(what, reason));
@@ -40,11 +40,6 @@ pub(super) fn text(from: &mut Value, pointer: &str) -> Option<String> {
     take::<String>(from, pointer).filter(|text| !text.is_empty())
 }
 
-/// Takes a number. Returns `None` if it is 0.
-pub(super) fn positive(from: &mut Value, pointer: &str) -> Option<u64> {
-    take::<u64>(from, pointer).filter(|number| *number > 0)
-}
-
 /// Takes the value if it equals `expected`, ignoring case. Returns true if it did.
 pub(super) fn take_if_equal(from: &mut Value, pointer: &str, expected: &str) -> bool {
     let is_match = |slot: &&mut Value| slot.as_str().is_some_and(|text| text.eq_ignore_ascii_case(expected));
@@ -52,7 +47,7 @@ pub(super) fn take_if_equal(from: &mut Value, pointer: &str, expected: &str) -> 
 }
 
 /// Iterates over an array's elements without removing them.
-pub(super) fn items<'a>(parent: &'a mut Value, name: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
+fn items<'a>(parent: &'a mut Value, name: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
     parent.get_mut(name).and_then(Value::as_array_mut).into_iter().flatten()
 }
 

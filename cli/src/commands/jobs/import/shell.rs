@@ -41,8 +41,6 @@ const HOME: &str =
 pub(super) struct Script {
     /// The simple commands, in the order in which they run.
     pub(super) commands: Vec<Command>,
-    /// True if the script reads a positional parameter, with or without a default value.
-    pub(super) reads_arguments: bool,
     /// The variables that are read without a default value before the script sets them.
     inherited: BTreeSet<String>,
     /// The variables that are set at the current position of the scan.
@@ -170,7 +168,6 @@ impl Script {
     }
 
     fn read(&mut self, name: &str) {
-        self.reads_arguments |= is_argument(name);
         if is_name(name) && !self.assigned.contains(name) {
             self.inherited.insert(name.to_owned());
         }
@@ -357,7 +354,6 @@ impl Script {
     fn scan_parameter(&mut self, text: &str, depth: usize) {
         // `${#NAME}` and `${!NAME}` also read the variable.
         let text = text.strip_prefix(['#', '!']).filter(|rest| !rest.is_empty()).unwrap_or(text);
-        self.reads_arguments |= is_argument(text);
         let (name, rest) = text.split_at(text.find(|c| !is_name_char(c)).unwrap_or(text.len()));
         let rest = rest.trim_start_matches(':');
         let fallback = rest.strip_prefix(['-', '=', '+']);
@@ -392,11 +388,6 @@ fn looks_like_path(word: &str) -> bool {
 /// The variable that a word such as `NAME=value` sets.
 fn assigned_name(word: &str) -> Option<&str> {
     word.split_once('=').map(|(name, _)| name).filter(|name| is_name(name))
-}
-
-/// Returns true if the text after a `$` refers to the script's arguments.
-fn is_argument(text: &str) -> bool {
-    text.starts_with(|c: char| matches!(c, '1'..='9' | '@' | '*' | '#'))
 }
 
 fn is_name(text: &str) -> bool {
@@ -471,14 +462,6 @@ mod tests {
         ] {
             assert_eq!(Script::scan(text).relative_path(), expected, "{text}");
         }
-    }
-
-    #[test]
-    fn finds_reads_of_arguments() {
-        for text in ["x $1", "x $9", "x ${10}", "x ${1:-a}", "x ${A:-$2}", "x \"$@\"", "x ${@:2}", "x $#"] {
-            assert!(Script::scan(text).reads_arguments, "{text}");
-        }
-        assert!(!Script::scan("awk '{ print $2 }' $0 ${#A} ${A[@]}").reads_arguments);
     }
 
     #[test]

@@ -6,15 +6,9 @@ use super::outcome::check;
 use crate::commands::cli::{Cli, Command, split_args};
 
 const CHRONOS: &str = include_str!("../../../../../examples/import/chronos.json");
-const SLURM: &str = include_str!("../../../../../examples/import/align.sbatch");
-const NOMAD: &str = include_str!("../../../../../examples/import/report.nomad.json");
 
 /// Returns the converted specs, or the errors. Asserts that a spec is valid if and only if it has no `todo`
 /// list, and that it parses back to the same job without that list.
-fn import(scheduler: &str, text: &str) -> String {
-    import_file(&format!("{scheduler} file"), text)
-}
-
 fn import_file(arguments: &str, text: &str) -> String {
     let import = command(&format!("{arguments} --prefix old-"));
     let outcomes = match import.drafts(text) {
@@ -42,29 +36,14 @@ fn crontab(text: &str) -> String {
     import_file("crontab - --timezone Europe/Berlin", text)
 }
 
+fn chronos_file(text: &str) -> String {
+    import_file("chronos file", text)
+}
+
 fn chronos(mut job: Value) -> String {
     job["name"] = json!("a");
     job["command"] = job.get("command").cloned().unwrap_or(json!("x"));
-    import("chronos", &job.to_string())
-}
-
-fn slurm(lines: &str) -> String {
-    import("slurm", &format!("#!/bin/sh\n{lines}\n"))
-}
-
-/// Imports a Nomad job whose only task has the given fields.
-fn nomad_task(job: Value, mut task: Value) -> String {
-    task["Name"] = json!("t");
-    task["Driver"] = task.get("Driver").cloned().unwrap_or(json!("exec"));
-    task["Config"]["command"] = json!("x");
-    nomad(job, json!([task]))
-}
-
-fn nomad(mut job: Value, tasks: Value) -> String {
-    job["ID"] = json!("a");
-    job["Type"] = json!("batch");
-    job["TaskGroups"] = json!([{ "Tasks": tasks }]);
-    import("nomad", &job.to_string())
+    chronos_file(&job.to_string())
 }
 
 #[track_caller]
@@ -86,55 +65,32 @@ fn assert_blocked(spec: &str, what: &str) {
 }
 
 #[test]
-fn converts_examples() {
-    for (scheduler, text) in [("chronos", CHRONOS), ("slurm", SLURM), ("nomad", NOMAD)] {
-        insta::assert_snapshot!(scheduler, import(scheduler, text));
-    }
+fn converts_example() {
+    insta::assert_snapshot!("chronos", chronos_file(CHRONOS));
 }
 
 #[test]
 fn reports_why_a_job_cannot_be_converted() {
-    for (scheduler, text, reason) in [
-        ("nomad", "job \"a\" {}", "nomad job run -output"),
-        ("nomad", r#"{"ID": "web"}"#, "not `batch`"),
-        ("chronos", "[1]", "no `name`"),
-        ("chronos", r#"{"name": "a"}"#, "neither a `command`"),
-        ("chronos", r#"[{"name": "a b", "command": "x"}, {"name": "A.B"}]"#, "maps to the name `a-b`"),
-        ("slurm", "echo", "`#!`"),
-        ("slurm", "#!/bin/sh\n#SBATCH -t soon", "`--time=soon` is not valid"),
-        ("slurm", "#!/bin/sh\n#SBATCH hetjob", "`hetjob` on line 2"),
+    for (text, reason) in [
+        ("[1]", "no `name`"),
+        (r#"{"name": "a"}"#, "neither a `command`"),
+        (r#"[{"name": "a b", "command": "x"}, {"name": "A.B"}]"#, "maps to the name `a-b`"),
     ] {
-        assert_contains(&import(scheduler, text), &[reason]);
+        assert_contains(&chronos_file(text), &[reason]);
     }
 }
 
 #[test]
 fn unknown_fields_are_reported_and_escaped() {
     let job = json!({ "name": "../a", "command": "x", "mem": "much", "new\nkind": { "a": 1, "b": 0 } });
-    assert_contains(&import("chronos", &job.to_string()), &["\"old-a\"", "- \"mem:", "kind.a:"]);
+    assert_contains(&chronos_file(&job.to_string()), &["\"old-a\"", "- \"mem:", "kind.a:"]);
 }
 
 #[test]
 fn disabled_job_has_no_schedule() {
     let job = |disabled| json!({ "name": "a", "command": "x", "schedule": "R//PT1H", "disabled": disabled });
-    assert_contains(&import("chronos", &job(false).to_string()), &["\nschedule:"]);
-    assert_contains(&import("chronos", &job(true).to_string()), &["# Note: disabled"]);
-}
-
-#[test]
-fn converts_dispatch_to_params_and_hooks_to_dependencies() {
-    let task = |name: &str, lifecycle: Value| {
-        let config = json!({ "command": "echo", "args": ["${NOMAD_META_Day}", "${HOME}", 3] });
-        json!({ "Name": name, "Driver": "raw_exec", "Config": config, "Lifecycle": lifecycle })
-    };
-    let job = json!({ "Meta": { "n": "7" }, "ParameterizedJob": { "MetaRequired": ["Day"], "MetaOptional": ["n"] } });
-    let tidy = task("tidy", json!({ "Hook": "poststop" }));
-    let proxy = task("proxy", json!({ "Sidecar": true }));
-    let spec = nomad(job, json!([tidy, task("main", Value::Null), proxy]));
-    assert_contains(
-        &spec,
-        &[r#""${params.day}", "$${HOME}", "3""#, r#"default: "7""#, "all_done", "- \"task proxy"],
-    );
+    assert_contains(&chronos_file(&job(false).to_string()), &["\nschedule:"]);
+    assert_contains(&chronos_file(&job(true).to_string()), &["# Note: disabled"]);
 }
 
 #[test]
@@ -145,89 +101,28 @@ fn wrongly_typed_values_do_not_panic() {
         let within = fields.chain(items).flat_map(|(name, inner)| pointers(inner, format!("{at}/{name}")));
         within.chain([at.clone()]).collect()
     }
-    for (scheduler, text) in [("chronos", CHRONOS), ("nomad", NOMAD)] {
-        let whole: Value = serde_json::from_str(text).unwrap();
-        for pointer in pointers(&whole, String::new()) {
-            for invalid in [json!(u64::MAX), json!("ü${/\n"), json!([[]])] {
-                let mut changed = whole.clone();
-                *changed.pointer_mut(&pointer).unwrap() = invalid;
-                import(scheduler, &changed.to_string());
-            }
+    let whole: Value = serde_json::from_str(CHRONOS).unwrap();
+    for pointer in pointers(&whole, String::new()) {
+        for invalid in [json!(u64::MAX), json!("ü${/\n"), json!([[]])] {
+            let mut changed = whole.clone();
+            *changed.pointer_mut(&pointer).unwrap() = invalid;
+            chronos_file(&changed.to_string());
         }
     }
-}
-
-#[test]
-fn omitted_secret_appears_nowhere_in_spec() {
-    let meta = json!({ "token": "hunter2", "api-key": "hunter2" });
-    let job = json!({ "Meta": meta, "ParameterizedJob": { "MetaOptional": ["api-key"] } });
-    let env = json!({ "DB_PASSWORD": "hunter2", "DB": "pg://u:hunter2@h", "COPY": "${NOMAD_META_token}" });
-    let config = json!({ "command": "x", "args": ["--pw=${DB_PASSWORD}", "${DB}", "${NOMAD_META_api_key}"] });
-    let spec = nomad(job, json!([{ "Name": "t", "Driver": "exec", "Env": env, "Config": config }]));
-    assert!(!spec.contains("hunter2"), "{spec}");
-    assert_contains(
-        &spec,
-        &["- \"${DB_PASSWORD} in task t", r#""--pw=$${DB_PASSWORD}", "$${DB}", "${params.api-key}""#],
-    );
-}
-
-#[test]
-fn stopped_or_parameterized_nomad_job_has_no_schedule() {
-    for mut job in [json!({ "Stop": true }), json!({ "ParameterizedJob": { "MetaOptional": ["a"] } })] {
-        job["Periodic"] = json!({ "Spec": "@daily" });
-        let spec = nomad(job, json!([{ "Driver": "exec", "Config": { "command": "x" } }]));
-        assert!(spec.contains("Periodic:") && !spec.contains("\nschedule:"), "{spec}");
-    }
-}
-
-#[test]
-fn nomad_variables_are_converted_or_reported() {
-    let entrypoint = ["${NOMAD_TASK_NAME}", "${NOMAD_TASK_DIR}", "${NOMAD_ALLOC_DIR}", "/local/c"];
-    let config = json!({ "image": "x", "entrypoint": entrypoint });
-    let env = json!({ "PATH": "/a:${PATH}" });
-    let spec =
-        nomad(json!({}), json!([{ "Name": "My.Task", "Driver": "docker", "Config": config, "Env": env }]));
-    assert_contains(
-        &spec,
-        &[
-            r#"command: ["local", "${run.dir}", "/local/c"], entrypoint: ["My.Task"]"#,
-            "local/.keep",
-            "indexes share",
-            "within PATH",
-            "no /local",
-        ],
-    );
 }
 
 #[test]
 fn name_collision_never_changes_upstream_job() {
     let job = |name: &str, parents: &[&str]| json!({ "name": name, "command": "x", "parents": parents });
     let jobs = json!([job("A b", &[]), job("a.b", &[]), job("wrong", &["a.b"]), job("right", &["A b"])]);
-    assert_contains(&import("chronos", &jobs.to_string()), &["wrong: no spec", "\"old-right\""]);
+    assert_contains(&chronos_file(&jobs.to_string()), &["wrong: no spec", "\"old-right\""]);
 }
 
 #[test]
 fn reports_implicit_chronos_features() {
     let job = r#"{"name": "a", "command": "x $HOST", "arguments": ["$CHRONOS_JOB_NAME"],
         "container": {"image": "x"}, "disabled": "true", "schedule": "R//PT1H"}"#;
-    assert_contains(&import("chronos", job), &["- \"HOST", "- \"CHRONOS_JOB", "host network", "is disabled"]);
-}
-
-#[test]
-fn slurm_array_limit_becomes_max_parallel() {
-    let array = |value: &str| import("slurm", &format!("#!/bin/sh\n#SBATCH --array={value}\nls"));
-    assert_contains(&array("1-6%2"), &["max_parallel: 2"]);
-    assert_contains(&array("1-6%x"), &["`--array=1-6%x` is not valid"]);
-    assert!(!array("1-6").contains("max_parallel") && !array("1-6%0").contains("max_parallel"));
-}
-
-#[test]
-fn sums_resources_of_single_node_slurm_tasks() {
-    let script = "#!/bin/sh\n#SBATCH -N 1 -n 8 --mem-per-cpu=2G -t 0:30\n/usr/bin/srun x $SLURMD_NODENAME";
-    assert_contains(
-        &import("slurm", script),
-        &["cpu: 8, memory: 16Gi", "timeout: 1m", "srun on line 3", "- \"SLURMD_"],
-    );
+    assert_contains(&chronos_file(job), &["- \"HOST", "- \"CHRONOS_JOB", "host network", "is disabled"]);
 }
 
 #[test]
@@ -312,32 +207,6 @@ fn existing_files_are_never_overwritten() {
 }
 
 #[test]
-fn slurm_job_id_has_both_names() {
-    let ids = [r#""SLURM_JOBID": "${run.id}""#, r#""SLURM_JOB_ID": "${run.id}""#];
-    assert_converted(&slurm("#SBATCH -A lab --export=ALL\necho $SLURM_JOBID"), &ids);
-    assert_converted(&slurm("#SBATCH -a 1-2\ntrue"), &[r#""SLURM_JOBID": "${run.id}_${task.index}""#]);
-}
-
-#[test]
-fn slurm_differences_block_the_spec() {
-    for (lines, what) in [
-        ("#SBATCH --new-option", "--new-option"),
-        ("#SBATCH --dependency=singleton", "--dependency"),
-        ("#SBATCH --no-requeue", "--no-requeue"),
-        ("#SBATCH --export=A=b", "--export"),
-        ("#SBATCH --mem=0", "all of a node's memory"),
-        ("#PBS -l walltime=1:00:00", "#PBS"),
-        ("rm -rf $SCRATCH/tmp", "SCRATCH"),
-        ("echo $SLURM_NTASKS", "SLURM_NTASKS"),
-        ("python3 train.py", "the path train.py"),
-        ("echo \"$1\"", "the script's arguments"),
-        ("echo $((SLURM_JOB_ID % 10))", "arithmetic"),
-    ] {
-        assert_blocked(&slurm(lines), what);
-    }
-}
-
-#[test]
 fn chronos_settings_are_converted() {
     let pair = |value| json!({ "name": "A", "value": value });
     for (job, expected) in [
@@ -365,43 +234,5 @@ fn chronos_differences_block_the_spec() {
         assert_blocked(&chronos(job), what);
     }
     let jobs = r#"[{"name": "a", "command": "x", "softError": true}, {"name": "b", "command": "x", "parents": ["a"]}]"#;
-    assert_blocked(&import("chronos", jobs), "the parent a");
-}
-
-#[test]
-fn nomad_defaults_are_converted() {
-    let periodic = json!({ "Periodic": { "Spec": "30 2 * * *", "TimeZone": "Europe/Berlin" } });
-    assert_converted(
-        &nomad_task(periodic, json!({})),
-        &["dst: literal", "max_attempts: 8", "stop_grace: 5s"],
-    );
-    let once = json!({ "Reschedule": { "Attempts": 0, "Delay": 1 } });
-    let restart = json!({ "Attempts": 0, "Mode": "fail", "Interval": 86_400_000_000_000u64 });
-    let spec = nomad_task(once, json!({ "RestartPolicy": restart, "LogConfig": { "MaxFiles": 10 } }));
-    assert_converted(&spec, &["# Note: TaskGroups[0].Tasks[0].LogConfig.MaxFiles"]);
-    assert!(!spec.contains("retry"), "{spec}");
-}
-
-#[test]
-fn nomad_differences_block_the_spec() {
-    let periodic = json!({ "Periodic": { "Spec": "@daily" }, "ParameterizedJob": {} });
-    for (job, what) in [
-        (json!({ "NewField": true }), "NewField"),
-        (json!({ "Reschedule": { "Unlimited": true } }), "Reschedule"),
-        (json!({ "Meta": { "host": "${node.unique.name}" } }), "variables within meta host"),
-        (json!({ "ParameterizedJob": { "MetaRequired": ["a.b", "a-b"] } }), "the parameter a-b"),
-        (periodic, "Periodic"),
-    ] {
-        assert_blocked(&nomad_task(job, json!({})), what);
-    }
-    for (task, what) in [
-        (json!({ "User": "etl" }), "TaskGroups[0].Tasks[0].User"),
-        (json!({ "RestartPolicy": { "Mode": "delay" } }), "TaskGroups[0].Tasks[0].RestartPolicy"),
-        (json!({ "Config": { "args": ["${DATA}/a"] } }), "DATA in task t"),
-        (json!({ "Config": { "args": ["--out=/alloc/data"] } }), "file paths in task t"),
-    ] {
-        assert_blocked(&nomad_task(json!({}), task), what);
-    }
-    let task = json!({ "Driver": "docker", "Config": { "image": "x", "work_dir": "${NOMAD_ALLOC_DIR}" } });
-    assert_contains(&nomad_task(json!({}), task), &["no spec", "`work_dir`"]);
+    assert_blocked(&chronos_file(jobs), "the parent a");
 }
