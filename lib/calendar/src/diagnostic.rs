@@ -2,9 +2,10 @@
 
 use berth_types::code::Code;
 use berth_types::job_spec::{Pattern, Recurrence};
+use berth_types::time::Millis;
 
 use crate::pattern::fields::{self, DAY, WEEKDAY};
-use crate::pattern::iso;
+use crate::pattern::{every, iso};
 use crate::zone;
 
 /// An error or warning about a schedule.
@@ -59,9 +60,14 @@ pub(crate) fn quote(text: &str) -> String {
 /// Returns warnings about constructs that are valid but probably unintended.
 pub fn warnings(when: &Recurrence) -> Vec<ScheduleDiagnostic> {
     let warn = |pattern: &Pattern| match pattern {
+        Pattern::Every(period) => warn_ignored_zone(*period, &when.timezone),
+        Pattern::Cron(text) | Pattern::Quartz(text) if text.starts_with('@') => {
+            let period = every::parse_duration(text.strip_prefix("@every")?.trim()).ok()?;
+            warn_ignored_zone(period, &when.timezone)
+        }
         Pattern::Cron(text) => warn_ambiguous_days(text),
         Pattern::Iso(text) => warn_conflicting_offset(text, &when.timezone),
-        Pattern::Every(_) | Pattern::At(_) | Pattern::Quartz(_) => None,
+        Pattern::At(_) | Pattern::Quartz(_) => None,
     };
     let found = |patterns: &[Pattern], part: fn(usize) -> Part| {
         let found = patterns.iter().enumerate();
@@ -70,6 +76,37 @@ pub fn warnings(when: &Recurrence) -> Vec<ScheduleDiagnostic> {
             .collect::<Vec<ScheduleDiagnostic>>()
     };
     [found(&when.patterns, Part::Pattern), found(&when.except, Part::Except)].concat()
+}
+
+/// Warns if an interval of whole hours seems to start at local midnight, but does not. Intervals are aligned in UTC.
+fn warn_ignored_zone(period: Millis, name: &str) -> Option<ScheduleDiagnostic> {
+    const HOUR_MS: u64 = 3_600_000;
+    // This crate has no clock, so January 1 and July 1, 2026 stand for winter and summer.
+    const SEASONS: [jiff::Timestamp; 2] =
+        [jiff::Timestamp::constant(1_767_225_600, 0), jiff::Timestamp::constant(1_782_864_000, 0)];
+
+    if name.is_empty() || !period.0.is_multiple_of(HOUR_MS) {
+        return None;
+    }
+
+    let replacement = match period.0 / HOUR_MS {
+        1 => "cron: \"0 * * * *\"".to_owned(),
+        hours @ (2 | 3 | 4 | 6 | 8 | 12) => format!("cron: \"0 */{hours} * * *\""),
+        24 => "cron: \"0 0 * * *\"".to_owned(),
+        168 => "cron: \"0 0 * * MON\"".to_owned(),
+        hours if hours.is_multiple_of(24) => format!("iso: R/2026-01-01T00:00:00/P{}D", hours / 24),
+        // Other intervals have no fixed times of day in any zone.
+        _ => return None,
+    };
+
+    let zone = zone::find(name).ok()?;
+    let offsets_ms = SEASONS.map(|at| u64::from(zone.to_offset(at).seconds().unsigned_abs()) * 1000);
+    if offsets_ms.iter().all(|offset| offset.is_multiple_of(period.0)) {
+        return None;
+    }
+
+    let message = format!("an interval of {period} counts from midnight in UTC, not in {name}");
+    Some(ScheduleDiagnostic::new(Code::TimeZone, message, format!("for local times, use `{replacement}`")))
 }
 
 /// Warns if both the day of the month and the weekday are restricted, and one of them has a step. Berth

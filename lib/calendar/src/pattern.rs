@@ -1,7 +1,7 @@
 //! Parses a schedule pattern. Each submodule implements one syntax: Unix cron, Quartz cron,
 //! ISO 8601 intervals, or a fixed interval.
 
-mod every;
+pub(crate) mod every;
 pub(crate) mod fields;
 pub(crate) mod iso;
 mod quartz;

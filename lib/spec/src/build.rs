@@ -19,7 +19,7 @@ use berth_types::resources::{CPU, MEMORY, NamedResources};
 use crate::check::Graph;
 use crate::fields::{
     ContainerFields, FakeFields, JobFields, ParamFields, ResourceFields, RetryFields, ScheduleFields,
-    TaskFields,
+    TaskFields, delay_bounds,
 };
 use crate::reader::Slot;
 use crate::shape::job::TaskList;
@@ -73,7 +73,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         priority: u8::try_from(fields.priority.value()?.0).ok()?,
         schedule: match fields.schedule.valid() {
             Some(at) => {
-                Some(schedule(&at.value, concurrency, data.is_some() || fields.depends_on_past.value()?.0)?)
+                Some(schedule(&at.value.0, concurrency, data.is_some() || fields.depends_on_past.value()?.0)?)
             }
             None => None,
         },
@@ -121,9 +121,9 @@ fn schedule(
     needs_every_date: bool,
 ) -> Option<Schedule> {
     let catch_up = fields.catch_up.valid()?;
-    // Equal key and value spans mean that the field was not set. Jobs with time windows or `depends_on_past` then
-    // catch up on every missed date, because later runs may depend on any of them.
-    let catch_up = if needs_every_date && catch_up.span == catch_up.key {
+    // By default, jobs with time windows or `depends_on_past` catch up on every missed date, because later runs
+    // may depend on any of them.
+    let catch_up = if needs_every_date && catch_up.is_default() {
         CatchUp { missed: Missed::All, ..catch_up.value.0 }
     } else {
         catch_up.value.0
@@ -177,8 +177,7 @@ fn task(
         });
     }
     let program = program(fields)?;
-    // If the key and value spans are equal, the field was filled in from its default.
-    let has_resources = fields.resources.valid().is_some_and(|at| at.span != at.key);
+    let has_resources = fields.resources.valid().is_some_and(|at| !at.is_default());
     let only_polls = matches!(program, ProgramSpec::Wait(_) | ProgramSpec::Remote(_) | ProgramSpec::Sql(_));
     Some(TaskSpec {
         name,
@@ -328,9 +327,15 @@ fn fake(fields: &FakeFields) -> Option<FakeProgram> {
 }
 
 fn resources(fields: &ResourceFields) -> Option<NamedResources> {
+    let request = fields.memory.valid()?;
+    let memory = match fields.memory_max.value() {
+        Some(limit) if request.is_default() => request.value.0.min(limit.0),
+        _ => request.value.0,
+    };
+
     let mut resources = NamedResources::new();
     resources.insert(CPU.to_owned(), fields.cpu.value()?.0);
-    resources.insert(MEMORY.to_owned(), fields.memory.value()?.0);
+    resources.insert(MEMORY.to_owned(), memory);
     for (name, amount) in &fields.others {
         resources.insert(name.clone(), amount.value.0);
     }
@@ -339,11 +344,12 @@ fn resources(fields: &ResourceFields) -> Option<NamedResources> {
 
 fn retry(fields: &RetryFields) -> Option<Retry> {
     let backoff = fields.backoff.value()?;
+    let (initial, max) = delay_bounds(&backoff.initial, &backoff.max)?;
     Some(Retry {
         max_attempts: u32::try_from(fields.max_attempts.value()?.0).ok()?,
-        initial: backoff.initial.value()?.0,
+        initial,
         factor_milli: backoff.factor.value()?.0,
-        max: backoff.max.value()?.0,
+        max,
         jitter: backoff.jitter.value()?.0,
         on: causes(&fields.on),
         not_on: causes(&fields.not_on),

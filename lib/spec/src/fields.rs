@@ -20,7 +20,7 @@ use crate::shape::data::{InputShape, OutputShape, WindowShape};
 use crate::shape::job::{ApiVersion, Kind, Labels, NotifyList, Params, TaskList};
 use crate::shape::schedule::{
     AfterShape, BusinessDaysShape, CatchUpShape, ConcurrencyShape, DateTime, DayPosition, DeadlineShape,
-    Expression, Interval, RunCount, Upstream,
+    Expression, Interval, RunCount, ScheduleShape, Upstream,
 };
 use crate::shape::service::ServiceList;
 use crate::shape::tenancy::{TenancyShape, TenantParams};
@@ -39,7 +39,7 @@ pub(crate) use duckdb::DuckDbFields;
 pub(crate) use program::{ContainerFields, ExecFields, FakeFields, FileFields, RightsFields, VolumeFields};
 pub(crate) use python::{IndexFields, PythonFields};
 pub(crate) use task::{
-    BackoffFields, ResourceFields, RetryFields, SpreadFields, StopAfterFields, TaskFields,
+    BackoffFields, ResourceFields, RetryFields, SpreadFields, StopAfterFields, TaskFields, delay_bounds,
 };
 
 /// A timeout, from 1 ms to 366 days.
@@ -67,8 +67,9 @@ object! {
         optional labels: Labels, in Service, aka "tags", aka "annotations";
         /// Priority from 0 to 100. Within a tenant, higher priorities are scheduled first.
         optional priority: integer!(PRIORITY) = "50", in Service, aka "prio", aka "nice";
-        /// Starts runs on a schedule. Without a schedule or another trigger, the job runs only on demand.
-        optional schedule: ScheduleFields, aka "trigger", aka "triggers", aka "when";
+        /// Starts runs on a schedule: a cron expression such as `"0 2 * * *"`, or a map. Without a schedule or another
+        /// trigger, the job runs only on demand.
+        optional schedule: ScheduleShape, aka "trigger", aka "triggers", aka "when";
         /// Maximum number of runs in progress: a number, `unlimited`, or a map that also says what happens to a
         /// scheduled time at the limit, such as `{ limit: 1, overlap: buffer_all }`.
         optional concurrency: ConcurrencyShape, aka "max_active_runs", aka "max_parallel", aka "max_runs",
@@ -92,8 +93,8 @@ object! {
         /// Deadline (SLA) for a run to succeed, measured from its scheduled time. A missed deadline sends a
         /// `late` or `never_started` notification. `{ after: 2h, cancel: true }` also cancels the run.
         optional deadline: DeadlineShape, aka "sla", aka "due";
-        /// Upstream jobs in the same tenant. This job starts automatically when they succeed. Either a list
-        /// of `JOB` or `JOB.TASK`, or a map that also specifies how their runs are matched.
+        /// Upstream jobs in the same tenant. This job starts automatically when they succeed. Either one or
+        /// more of `JOB` or `JOB.TASK`, or a map that also specifies how their runs are matched.
         optional after: AfterShape, aka "depends_on", aka "parents", aka "follows", aka "needs";
         /// Holds each run until the run for the previous logical date has succeeded, also in backfills. The schedule
         /// then defaults to `catch_up: all`, so that no date is skipped.
@@ -184,7 +185,7 @@ object! {
     /// Times at which a job starts automatically: the union of `every`, `at`, `cron` and `iso`.
     /// Each accepts a single value or a list.
     ScheduleFields, "schedule" {
-        /// Fixed interval of at least `1s`, aligned to the Unix epoch.
+        /// Fixed interval of at least `1s`, aligned to the Unix epoch whatever the `timezone`.
         optional every: OneOrMore<Interval>, aka "interval", aka "period";
         /// A single point in time, as an RFC 3339 timestamp.
         optional at: OneOrMore<DateTime>, aka "once", aka "time", aka "date";

@@ -41,6 +41,12 @@ impl<T> Spanned<T> {
         Diagnostic::new(code, self.span, message).at_path(&self.path)
     }
 
+    /// Returns true if this field has its default value because the spec does not set it.
+    pub(crate) fn is_default(&self) -> bool {
+        // A default has no text, so both spans are that of the enclosing map.
+        self.span == self.key
+    }
+
     /// Attaches this location to another value.
     pub(crate) fn with<U>(&self, value: U) -> Spanned<U> {
         Spanned { value, span: self.span, key: self.key, path: self.path.clone() }
@@ -183,6 +189,11 @@ impl<'s> Reader<'s> {
 
     /// Reads all items of a list. Invalid items are reported and skipped.
     pub(crate) fn items<T: Shape>(&mut self, node: &Node, expected: &str) -> Option<Vec<Spanned<T>>> {
+        if T::CAN_OMIT_LIST && node.scalar().is_some_and(|scalar| scalar.kind() == ScalarKind::String) {
+            let value = T::read(node, self)?;
+            return Some(vec![Spanned { value, span: node.span, key: node.span, path: self.spanned_path() }]);
+        }
+
         let Value::List(items) = &node.value else {
             let help = match node.scalar() {
                 Some(scalar) if scalar.kind() != ScalarKind::Null => {

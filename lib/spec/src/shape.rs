@@ -55,6 +55,10 @@ pub(crate) use millis;
 
 /// The type of a spec value.
 pub(crate) trait Shape: Sized {
+    /// True if one value may be written instead of a list of them. That is ambiguous for text that could stand for
+    /// several items, such as the arguments of a command.
+    const CAN_OMIT_LIST: bool = false;
+
     /// Parses the value. If it is invalid, reports a diagnostic and returns `None`.
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self>;
 
@@ -68,7 +72,8 @@ impl<T: Shape> Shape for Vec<Spanned<T>> {
     }
 
     fn schema() -> Value {
-        json!({ "type": "array", "items": T::schema() })
+        let list = json!({ "type": "array", "items": T::schema() });
+        if T::CAN_OMIT_LIST { json!({ "anyOf": [T::schema(), list] }) } else { list }
     }
 }
 

@@ -553,7 +553,7 @@ fn rejects_malicious_input_quickly() {
             "wrong items",
             format!(
                 "apiVersion: berth/v1\nkind: Job\nname: a\ntasks: [{{name: a, exec: {{command: [{}]}}}}]",
-                "1,".repeat(400_000)
+                "~,".repeat(400_000)
             ),
         ),
         ("flow keys", format!("{{{}}}", "a,".repeat(400_000))),

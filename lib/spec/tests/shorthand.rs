@@ -75,6 +75,9 @@ fn reports_each_error_once() {
         ("", "files: { a: { secret: a } }, fake: {}", "${secrets.NAME}"),
         ("", "wait: { job: load }", "`wait_for_run: JOB`"),
         ("", "wait_for_run: { job: load, date: yesterday }", "must be a day"),
+        ("schedule: daily", FAKE, "`\"@daily\"`"),
+        ("", "python: { code: x, args: a b }", "expected a list"),
+        ("", "exec: { command: [x, ~] }", "found null"),
         ("labels: { team: a b }", FAKE, "invalid key or value"),
         ("params: { p: { type: choice } }", FAKE, "required for a choice"),
         ("params: { p: { options: [a] } }", FAKE, "requires `type: choice`"),
@@ -101,5 +104,61 @@ fn reports_each_error_once() {
         let report = parsed.map_or_else(|report| report, |parsed| parsed.report([]));
         let text = report.render(false);
         assert!(report.diagnostics.len() == 1 && text.contains(expected), "{job} {task}: {text}");
+    }
+}
+
+#[test]
+fn short_forms_equal_the_long_ones() {
+    const JOB: &str = "tasks: [{ name: a, fake: {} }]\n_";
+    const TASK: &str = "tasks: [{ name: a, fake: {} }, { name: b, _ }]";
+    const FAKE: &str = "tasks: [{ name: a, fake: {} }, { name: b, fake: {}, _ }]";
+    const BACKOFF: &str = "tasks: [{ name: a, fake: {}, retry: { max_attempts: 2, backoff: { _ } } }]";
+    const RESTART: &str =
+        "tasks: [{ name: a, after: [db], fake: {} }]\nservices: [{ name: db, fake: {}, restart: { _ } }]";
+    for (spec, short, long) in [
+        (JOB, "schedule: 0 2 * * *", "schedule: { cron: '0 2 * * *' }"),
+        (JOB, "schedule: ['@daily', 0 6 * * *]", "schedule: { cron: ['@daily', '0 6 * * *'] }"),
+        (JOB, "after: build", "after: [build]"),
+        (JOB, "after: { jobs: build.test }", "after: [build.test]"),
+        (JOB, "notify: { channel: ops, on: failed }", "notify: { channel: ops, on: [failed] }"),
+        (FAKE, "after: a", "after: [a]"),
+        (FAKE, "resources: { memory_max: 64Mi }", "resources: { memory: 64Mi, memory_max: 64Mi }"),
+        (FAKE, "resources: { memory_max: 1Gi }", "resources: { memory: 256Mi, memory_max: 1Gi }"),
+        (TASK, "exec: { command: [true, 5, 3.10, 007] }", "exec: { command: ['true', '5', '3.10', '007'] }"),
+        (TASK, "exec: { command: [x] }, volumes: 'd:/d'", "exec: { command: [x] }, volumes: ['d:/d']"),
+        (
+            TASK,
+            "container: { image: i, entrypoint: [x, 5] }",
+            "container: { image: i, entrypoint: [x, '5'] }",
+        ),
+        (TASK, "python: { code: x, args: [5] }", "python: { code: x, args: ['5'] }"),
+        (BACKOFF, "initial: 30m", "initial: 30m, max: 30m"),
+        (BACKOFF, "initial: 1m", "initial: 1m, max: 5m"),
+        (BACKOFF, "max: 2s", "initial: 2s, max: 2s"),
+        (RESTART, "initial: 2m", "initial: 2m, max: 2m"),
+    ] {
+        let (before, after) = spec.rsplit_once('_').unwrap();
+        let job = |fields: &str| parse(&format!("{before}{fields}{after}")).unwrap().job;
+        assert_eq!(job(short), job(long), "{short}");
+    }
+}
+
+#[test]
+fn interval_that_ignores_the_time_zone_warns() {
+    for (schedule, expected) in [
+        ("every: 1d, timezone: America/New_York", Some("0 0 * * *")),
+        ("every: 1d, timezone: Europe/London", Some("0 0 * * *")),
+        ("cron: '@every 6h', timezone: Europe/Berlin", Some("0 */6 * * *")),
+        ("every: 7d, timezone: Asia/Tokyo", Some("0 0 * * MON")),
+        ("every: 2d, timezone: Asia/Tokyo", Some("/P2D")),
+        ("every: 1h, timezone: America/New_York", None),
+        ("every: 7h, timezone: America/New_York", None),
+        ("every: 1d, timezone: UTC", None),
+        ("every: 1d", None),
+    ] {
+        let parsed =
+            parse(&format!("schedule: {{ {schedule} }}\ntasks: [{{ name: a, fake: {{}} }}]")).unwrap();
+        assert_eq!(parsed.warnings.len(), usize::from(expected.is_some()), "{schedule}");
+        assert!(parsed.report([]).render(false).contains(expected.unwrap_or("no errors")), "{schedule}");
     }
 }

@@ -49,7 +49,7 @@ impl Every {
     }
 }
 
-fn parse_duration(text: &str) -> Result<Millis, ScheduleDiagnostic> {
+pub(crate) fn parse_duration(text: &str) -> Result<Millis, ScheduleDiagnostic> {
     let span = text.parse::<Span>().and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
     let millis = span.ok().and_then(|span| u64::try_from(span.as_millis()).ok());
     millis.map(Millis).ok_or_else(|| {

@@ -61,7 +61,7 @@ pub(crate) fn declared(job: &JobFields) -> Option<Data> {
         .map(|window| window.size)
         .or_else(|| outputs.iter().filter_map(|output| output.uri.size()).max())
         .or_else(|| inputs.iter().filter_map(|input| input.uri.size()).max())?;
-    let schedule_zone = || Some(job.schedule.value()?.timezone.value()?.0.clone());
+    let schedule_zone = || Some(job.schedule.value()?.0.timezone.value()?.0.clone());
     let timezone = window.and_then(|window| window.timezone.clone()).or_else(schedule_zone);
     let timezone = timezone.filter(|zone| size.has_zone() && zone != "UTC").unwrap_or_default();
     let rebuilds = job.on_stale.value().is_some_and(|word| word.0 == "rebuild");

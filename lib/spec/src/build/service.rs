@@ -13,10 +13,10 @@ use berth_types::job_spec::{
 
 use crate::code::{Code, Severity};
 use crate::diagnostic::Diagnostic;
-use crate::fields::JobFields;
 use crate::fields::service::{
     HealthFields, LeaderFields, ProcessFields, ReplicasFields, ServiceFields, TargetFields, document_layout,
 };
+use crate::fields::{JobFields, delay_bounds};
 use crate::reader::object::Object;
 use crate::reader::{Reader, Slot, Spanned};
 use crate::shape::flow::Members;
@@ -151,7 +151,8 @@ fn service_task(fields: &ProcessFields, reader: &mut Reader<'_>) -> Option<Servi
             replace_after: health.replace_after.value()?.0,
         },
         ports,
-        restart: Restart { initial: restart.initial.value()?.0, max: restart.max.value()?.0 },
+        restart: delay_bounds(&restart.initial, &restart.max)
+            .map(|(initial, max)| Restart { initial, max })?,
         metrics: None,
         recycle_memory: None,
         drain_timeout: fields.drain_timeout.value().map(|timeout| timeout.0),

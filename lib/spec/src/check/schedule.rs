@@ -9,14 +9,15 @@ use crate::code::{Code, Severity};
 use crate::diagnostic::Diagnostic;
 use crate::fields::{JobFields, ScheduleFields};
 use crate::reader::{Reader, Slot, Spanned};
+use crate::shape::schedule::ScheduleShape;
 use crate::shape::text::Name;
 use crate::syntax::source::Span;
 
 /// Reports schedule errors, and warns about settings that have no effect.
-pub(super) fn check(job: &JobFields, schedule: &Spanned<ScheduleFields>, reader: &mut Reader<'_>) {
-    let partial = schedule.value.to_partial();
+pub(super) fn check(job: &JobFields, schedule: &Spanned<ScheduleShape>, reader: &mut Reader<'_>) {
+    let partial = schedule.value.0.to_partial();
     if partial.patterns.is_empty() {
-        if partial.has_all_patterns && !schedule.value.incomplete {
+        if partial.has_all_patterns && !schedule.value.0.incomplete {
             let diagnostic =
                 Diagnostic::new(Code::Schedule, schedule.key, "the schedule does not specify any times")
                     .help("add `every: 10m`, `cron: \"0 2 * * *\"` or `at: \"2026-12-01T02:00:00Z\"`");
@@ -57,19 +58,19 @@ pub(super) fn check(job: &JobFields, schedule: &Spanned<ScheduleFields>, reader:
                 .for_each(|error| reader.report(to_diagnostic(error, schedule, &partial)));
         }
     }
-    warn_ignored_fields(&schedule.value, reader);
+    warn_ignored_fields(&schedule.value.0, reader);
 }
 
 /// Converts a calendar error to a diagnostic with the matching source span.
 fn to_diagnostic(
     error: ScheduleDiagnostic,
-    schedule: &Spanned<ScheduleFields>,
+    schedule: &Spanned<ScheduleShape>,
     partial: &PartialSchedule,
 ) -> Diagnostic {
     let (span, path): (Span, &str) = match error.part {
         Part::Pattern(at) => (partial.patterns[at].span, &partial.patterns[at].path),
         Part::Except(at) => (partial.except[at].span, &partial.except[at].path),
-        Part::TimeZone => match &schedule.value.timezone {
+        Part::TimeZone => match &schedule.value.0.timezone {
             Slot::Valid(zone) => (zone.span, &zone.path),
             Slot::Absent | Slot::Invalid => (schedule.key, &schedule.path),
         },
@@ -85,7 +86,7 @@ pub(super) fn check_concurrency(job: &JobFields, reader: &mut Reader<'_>) {
     let is_input_triggered = !has_schedule
         && matches!((&job.after, &job.events), (Slot::Absent, Slot::Absent))
         && data::declared(job).is_some();
-    let catch_up = job.schedule.value().and_then(|schedule| schedule.catch_up.value());
+    let catch_up = job.schedule.value().and_then(|schedule| schedule.0.catch_up.value());
     let error = |message: &str, help: &str| at.diagnostic(Code::IllegalValue, message).help(help);
     reader.report(match at.value.overlap {
         Some(_) if !has_schedule => {

@@ -224,26 +224,24 @@ fn check_executor_support(task: &TaskFields, reader: &mut Reader<'_>) {
 
 fn check_memory_max(resources: &ResourceFields, reader: &mut Reader<'_>) {
     let (Some(memory), Some(max)) = (resources.memory.valid(), resources.memory_max.valid()) else { return };
-    if max.value.0 >= memory.value.0 {
+    if memory.is_default() || max.value.0 >= memory.value.0 {
         return;
     }
     let requested = with_separators(memory.value.0);
     let limit = with_separators(max.value.0);
     let message = format!("`memory_max` ({limit} bytes) is less than `memory` ({requested} bytes)");
-    let mut diagnostic = max
+    let diagnostic = max
         .diagnostic(Code::MemoryMax, message)
         .why("the task would be killed before it could use the memory it requests")
-        .help("increase or remove `memory_max`");
-    if memory.span != memory.key {
-        diagnostic = diagnostic.related(memory.span, "requested here");
-    }
+        .help("increase or remove `memory_max`")
+        .related(memory.span, "requested here");
     reader.report(diagnostic);
 }
 
 fn check_backoff(retry: &RetryFields, reader: &mut Reader<'_>) {
     let Some(backoff) = retry.backoff.value() else { return };
     let (Some(initial), Some(max)) = (backoff.initial.valid(), backoff.max.valid()) else { return };
-    if initial.value.0 <= max.value.0 {
+    if initial.is_default() || max.is_default() || initial.value.0 <= max.value.0 {
         return;
     }
     let message =

@@ -174,9 +174,9 @@ object! {
 object! {
     /// Exponential backoff between the restarts of a service. A minute of readiness resets it.
     RestartFields, "restart" {
-        /// Delay after the first crash. It doubles after each further one.
+        /// Delay after the first crash. It doubles after each further one. The default is at most `max`.
         optional initial: Wait = "1s", aka "delay", aka "min";
-        /// Maximum delay.
+        /// Maximum delay. The default is at least `initial`.
         optional max: Wait = "30s", aka "limit", aka "cap";
     }
 }

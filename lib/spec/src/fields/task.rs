@@ -1,13 +1,14 @@
 //! Field definitions for tasks, resource requests and retries.
 
 use berth_types::job_spec::{Boundary, StopOptions};
+use berth_types::time::Millis;
 
 use super::{
     ApprovalFields, ChildJobFields, ContainerFields, DuckDbFields, ExecFields, FakeFields, RightsFields,
     Timeout,
 };
-use crate::reader::Spanned;
 use crate::reader::object::object;
+use crate::reader::{Slot, Spanned};
 use crate::shape::amount::{Amount, Cpu, Memory};
 use crate::shape::builtin::{RemoteShape, SqlShape, WaitShape};
 use crate::shape::collection::OneOrMore;
@@ -29,6 +30,16 @@ use crate::shape::{OnDisconnectShape, integer, millis};
 
 /// A retry delay, from 1 ms to 7 days.
 pub(crate) type Wait = millis!(RETRY_DELAY);
+
+/// Returns the first and the longest delay of a backoff. A default gives way to the value that the spec sets.
+pub(crate) fn delay_bounds(initial: &Slot<Wait>, max: &Slot<Wait>) -> Option<(Millis, Millis)> {
+    let initial = initial.valid()?;
+    let max = max.valid()?;
+
+    let first = if initial.is_default() { initial.value.0.min(max.value.0) } else { initial.value.0 };
+    let longest = if max.is_default() { max.value.0.max(first) } else { max.value.0 };
+    Some((first, longest))
+}
 
 /// A termination grace period of up to one hour.
 pub(crate) type Grace = millis!(STOP_GRACE);
@@ -220,7 +231,7 @@ object! {
     ResourceFields, "resources", others Amount {
         /// CPU request in cores (`"1"`, `1.5`) or millicores (`500m`).
         optional cpu: Cpu = "100m", aka "cpus", aka "cores", aka "core", aka "vcpu", aka "vcpus", aka "cpu_limit";
-        /// Memory request, with a unit: `512Mi` or `512M`.
+        /// Memory request, with a unit: `512Mi` or `512M`. The default is at most `memory_max`.
         optional memory: Memory = "256Mi", aka "mem", aka "ram", aka "memory_mb", aka "memory_request";
         /// Memory limit. The task is killed if it exceeds this. Must be at least `memory`, which is also the
         /// default.
@@ -255,11 +266,11 @@ object! {
 object! {
     /// Exponential backoff between attempts.
     BackoffFields, "backoff" {
-        /// Delay before the second attempt.
+        /// Delay before the second attempt. The default is at most `max`.
         optional initial: Wait = "10s", aka "start", aka "min", aka "base", aka "delay";
         /// Multiplier applied to the delay after each attempt, with up to three decimal places.
         optional factor: Factor = "2", aka "multiplier", aka "exponent";
-        /// Maximum delay.
+        /// Maximum delay. The default is at least `initial`.
         optional max: Wait = "5m", aka "limit", aka "cap", aka "maximum";
         /// Maximum extra delay added to each retry, so that tasks that fail together do not retry together.
         optional jitter: millis!(JITTER) = "0s", aka "splay", aka "spread", aka "random";

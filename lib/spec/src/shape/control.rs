@@ -8,7 +8,7 @@ use crate::diagnostic::wording::quote;
 use crate::fields::AwaitedRunFields;
 use crate::reader::{Reader, Spanned};
 use crate::shape::collection::OneOrMore;
-use crate::shape::template::ParamText;
+use crate::shape::template::Argument;
 use crate::shape::text::{Name, check_key};
 use crate::shape::{Shape, integer};
 use crate::syntax::tree::{self, Node};
@@ -46,19 +46,19 @@ impl Shape for Semaphores {
 
 /// Parameter values by name.
 #[derive(Debug)]
-pub(crate) struct ChildParams(pub(crate) Vec<(String, Spanned<ParamText>)>);
+pub(crate) struct ChildParams(pub(crate) Vec<(String, Spanned<Argument>)>);
 
 impl Shape for ChildParams {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let entries = reader.entries(node, "a map", "use { NAME: VALUE }", |entry, reader| {
             check_key(entry, reader);
-            ParamText::read(&entry.value, reader)
+            Argument::read(&entry.value, reader)
         });
         entries.map(ChildParams)
     }
 
     fn schema() -> Value {
-        json!({ "type": "object", "additionalProperties": ParamText::schema() })
+        json!({ "type": "object", "additionalProperties": Argument::schema() })
     }
 }
 

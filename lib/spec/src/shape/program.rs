@@ -2,7 +2,7 @@
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    Container, ExecutorKind, FILES_MAX, FileContent, PORTS_MAX, Port, TaskFile, VolumeMount,
+    Container, ExecutorKind, FILES_MAX, FileContent, PORTS_MAX, Port, TaskFile, VOLUMES_MAX, VolumeMount,
 };
 use berth_types::name::{RESERVED_ENV_PREFIX, is_env_name};
 use serde_json::{Value, json};
@@ -11,14 +11,14 @@ use crate::diagnostic::wording::quote;
 use crate::fields::{FileFields, VolumeFields};
 use crate::reader::{Reader, Spanned};
 use crate::shape::collection::OneOrMore;
-use crate::shape::template::{self, AnyText, OutputReference};
+use crate::shape::template::{self, AnyText, Argument, OutputReference};
 use crate::shape::text::FreeText;
 use crate::shape::{Shape, secret};
 use crate::syntax::tree::{self, Node, ScalarKind};
 
 /// An executable and its arguments. Never empty.
 #[derive(Debug)]
-pub(crate) struct Command(pub(crate) Vec<Spanned<AnyText>>);
+pub(crate) struct Command(pub(crate) Vec<Spanned<Argument>>);
 
 impl Shape for Command {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
@@ -52,7 +52,7 @@ impl Shape for Command {
     fn schema() -> Value {
         json!({
             "type": "array",
-            "items": AnyText::schema(),
+            "items": Argument::schema(),
             "minItems": 1,
             "examples": [["sh", "-c", "echo hello"]],
         })
@@ -283,6 +283,8 @@ pub(crate) struct VolumePath(pub(crate) String);
 const VOLUME_HELP: &str = "specify the volume name and the mount path: `data:/var/lib/data`";
 
 impl Shape for VolumeShape {
+    const CAN_OMIT_LIST: bool = true;
+
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         if matches!(node.value, tree::Value::Map(_)) {
             let fields = VolumeFields::read(node, reader)?;
@@ -368,12 +370,28 @@ impl Shape for Entrypoint {
             return Some(Entrypoint(Vec::new()));
         }
 
-        let words = OneOrMore::<FreeText>::read(node, reader)?.0.into_iter().map(|word| word.value.0);
+        let words = OneOrMore::<Word>::read(node, reader)?.0.into_iter().map(|word| word.value.0);
         Some(Entrypoint(Container::normalize_entrypoint(words.collect())))
     }
 
     fn schema() -> Value {
-        json!({ "anyOf": [FreeText::schema(), { "type": "array", "items": FreeText::schema() }] })
+        json!({ "anyOf": [Word::schema(), { "type": "array", "items": Word::schema() }] })
+    }
+}
+
+/// A word of an entrypoint. Numbers and booleans are taken exactly as written.
+struct Word(String);
+
+impl Shape for Word {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        match node.scalar() {
+            Some(scalar) if scalar.kind() != ScalarKind::Null => Some(Word(scalar.text.clone())),
+            _ => FreeText::read(node, reader).map(|text| Word(text.0)),
+        }
+    }
+
+    fn schema() -> Value {
+        Argument::schema()
     }
 }
 
@@ -396,6 +414,7 @@ impl Shape for VolumeList {
     }
 
     fn schema() -> Value {
-        json!({ "type": "array", "items": VolumeShape::schema(), "maxItems": berth_types::job_spec::VOLUMES_MAX })
+        let list = json!({ "type": "array", "items": VolumeShape::schema(), "maxItems": VOLUMES_MAX });
+        json!({ "anyOf": [{ "type": "string" }, list] })
     }
 }

@@ -10,9 +10,11 @@ use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::quote;
 use crate::fields::{
-    AfterFields, BusinessDaysFields, CatchUpFields, ConcurrencyFields, DeadlineFields, Timeout,
+    AfterFields, BusinessDaysFields, CatchUpFields, ConcurrencyFields, DeadlineFields, ScheduleFields,
+    Timeout,
 };
 use crate::reader::{Reader, Slot, Spanned};
+use crate::shape::collection::OneOrMore;
 use crate::shape::duration::{self, PATTERN};
 use crate::shape::text::{MissedWord, Name};
 use crate::shape::{Shape, integer};
@@ -99,6 +101,36 @@ impl Shape for Expression {
 
     fn schema() -> Value {
         json!({ "type": "string", "minLength": 1, "maxLength": PATTERN_BYTES_MAX })
+    }
+}
+
+/// The `schedule` field: a map, or only the value of its `cron`.
+#[derive(Debug)]
+pub(crate) struct ScheduleShape(pub(crate) ScheduleFields);
+
+impl Shape for ScheduleShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let is_cron =
+            |node: &Node| node.scalar().is_some_and(|scalar| scalar.text.contains([' ', '\t', '@']));
+        let is_shorthand = match &node.value {
+            tree::Value::Map(_) => return ScheduleFields::read(node, reader).map(ScheduleShape),
+            tree::Value::List(items) => items.iter().all(|item| is_cron(item)),
+            tree::Value::Scalar(_) => is_cron(node),
+        };
+        if !is_shorthand {
+            let help = "for example `\"0 2 * * *\"`, `\"@daily\"` or `{ every: 10m }`";
+            return reader.reject(reader.type_error(node, "a cron expression or a map").help(help));
+        }
+
+        let value = OneOrMore::<Expression>::read(node, reader)?;
+        let cron =
+            Slot::Valid(Spanned { value, span: node.span, key: node.span, path: reader.spanned_path() });
+        let defaults = ScheduleFields::read(&Node::default_value("{}", node.span), reader)?;
+        Some(ScheduleShape(ScheduleFields { cron, ..defaults }))
+    }
+
+    fn schema() -> Value {
+        json!({ "oneOf": [OneOrMore::<Expression>::schema(), ScheduleFields::schema()] })
     }
 }
 
@@ -292,6 +324,8 @@ impl Shape for AfterShape {
 pub(crate) struct Upstream(pub(crate) String);
 
 impl Shape for Upstream {
+    const CAN_OMIT_LIST: bool = true;
+
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let text = reader.string(node, "a name")?;
         Some(Upstream(if text.contains('.') { text.to_owned() } else { Name::read(node, reader)?.0 }))

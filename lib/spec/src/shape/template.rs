@@ -51,16 +51,16 @@ impl Shape for ValueText {
     }
 }
 
-/// The value of a parameter: a [`ValueText`] or `""`.
+/// The value of a parameter, or an argument of a program: a [`ValueText`] or `""`.
 #[derive(Debug)]
-pub(crate) struct ParamText(pub(crate) Template);
+pub(crate) struct Argument(pub(crate) Template);
 
-impl Shape for ParamText {
+impl Shape for Argument {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         if node.scalar().is_some_and(|scalar| scalar.text.is_empty()) {
-            return AnyText::read(node, reader).map(|text| ParamText(text.0));
+            return AnyText::read(node, reader).map(|text| Argument(text.0));
         }
-        ValueText::read(node, reader).map(|text| ParamText(text.0))
+        ValueText::read(node, reader).map(|text| Argument(text.0))
     }
 
     fn schema() -> Value {

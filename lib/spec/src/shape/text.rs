@@ -26,6 +26,8 @@ pub(crate) struct Name(pub(crate) String);
 pub(crate) struct TaskName(pub(crate) String);
 
 impl Shape for TaskName {
+    const CAN_OMIT_LIST: bool = true;
+
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let text = reader.string(node, "a name")?;
         if is_full_name(text) {
@@ -45,6 +47,8 @@ impl Shape for TaskName {
 pub(crate) struct FreeText(pub(crate) String);
 
 impl Shape for Name {
+    const CAN_OMIT_LIST: bool = true;
+
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let text = reader.string(node, "a name")?;
         if NameKind::Object.is_valid(text) {
@@ -103,6 +107,8 @@ macro_rules! word {
         pub(crate) struct $name(pub(crate) $value);
 
         impl Shape for $name {
+            const CAN_OMIT_LIST: bool = true;
+
             fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
                 let words: Vec<_> = $all.into_iter().map(|value| ($word(value), value)).collect();
                 one_of(node, reader, &words).map($name)

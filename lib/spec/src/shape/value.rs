@@ -7,7 +7,7 @@ use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::reader::Reader;
 use crate::shape::Shape;
-use crate::shape::template::{self, ParamText, ValueText};
+use crate::shape::template::{self, Argument, ValueText};
 use crate::syntax::tree::{self, Node, ScalarKind};
 
 /// A non-empty string without variables, or a number or boolean exactly as written.
@@ -54,13 +54,13 @@ impl Shape for ParamDefault {
         let template = if is_list {
             Template::literal(Json::read(node, reader)?.0)
         } else {
-            ParamText::read(node, reader)?.0
+            Argument::read(node, reader)?.0
         };
         Some(ParamDefault { template, is_list })
     }
 
     fn schema() -> Value {
-        json!({ "anyOf": [ParamText::schema(), { "type": "array" }] })
+        json!({ "anyOf": [Argument::schema(), { "type": "array" }] })
     }
 }
 

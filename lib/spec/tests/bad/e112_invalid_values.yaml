@@ -13,5 +13,5 @@ tasks:
     env: { 1A: x, BERTH_TASK_INDEX: "3" }
   - name: more
     fake: { exit_code: 256, runs_for: -1s }
-    retry: { max_attempts: 2, backoff: { initial: 10m } }
+    retry: { max_attempts: 2, backoff: { initial: 10m, max: 5m } }
     on_disconnect: { stop_after: 4s }

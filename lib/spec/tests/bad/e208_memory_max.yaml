@@ -3,4 +3,3 @@ kind: Job
 name: orders
 tasks:
   - { name: a, exec: { command: ["x"] }, resources: { memory: 1Gi, memory_max: 512Mi } }
-  - { name: b, exec: { command: ["x"] }, resources: { memory_max: 32Mi } }
