@@ -1,7 +1,9 @@
 //! Walks the document tree and collects diagnostics. Reading continues after an error, so one invalid field
 //! never hides another.
 
+pub(crate) mod correction;
 mod map;
+mod misplaced;
 pub(crate) mod object;
 
 use crate::code::{Code, Severity};

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use strsim::{jaro_winkler, osa_distance};
+use strsim::osa_distance;
 
 use crate::width::truncate;
 
@@ -107,21 +107,12 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
         .map(|(.., candidate)| candidate)
 }
 
-/// Returns the three candidates that are most similar to `word`, however different they are.
-pub(crate) fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
-    let plain = normalize(word);
-    let mut ranked =
-        Vec::from_iter(candidates.into_iter().map(|name| (jaro_winkler(&plain, &normalize(name)), name)));
-    ranked.sort_by(|(a, _), (b, _)| b.total_cmp(a));
-    ranked.into_iter().take(3).map(|(_, name)| name).collect()
-}
-
 pub(crate) fn did_you_mean(word: &str) -> String {
     format!("did you mean {}?", quote(word))
 }
 
 /// Lowercases `word` and removes separators, since case and separators account for most misspelled keys.
-fn normalize(word: &str) -> String {
+pub(crate) fn normalize(word: &str) -> String {
     word.chars().take(100).filter(|c| !matches!(c, '_' | '-' | '.')).flat_map(char::to_lowercase).collect()
 }
 

@@ -108,7 +108,7 @@ mod tests {
             ("delay: 20s, resources: { cpu: 1 }", "runs on no node"),
             ("delay: 20s, if: run.weekday == 0", "not between 1 and 7"),
             ("delay: 20s, if: run.date == '20261229'", "not a date"),
-            ("approval: { timeout: 1h }", "`timeout` is a field of the task"),
+            ("approval: { timeout: 1h }", "`tasks.timeout`"),
             ("job: { name: c, wait: false, outputs_from: x }", "cannot be used with `wait: false`"),
             ("job: { name: c, wait: false }, timeout: 1h", "cannot be used with `wait: false`"),
         ] {

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
-use crate::diagnostic::wording::{closest, did_you_mean, list, nearest, quote};
-use crate::fields::{
-    ApprovalFields, ChildJobFields, EventsFields, JobFields, ScheduleFields, TaskFields, service, transfer,
-};
+use crate::diagnostic::wording::{did_you_mean, list, nearest, quote};
 use crate::fields::{ConditionFields, ContainerFields, ExecFields, FileFields};
+use crate::fields::{EventsFields, ExceptFields, JobFields, ScheduleFields, TaskFields, service, transfer};
+use crate::reader::correction::{self, Correction};
 use crate::reader::object::{Field, Layout, Object, Presence};
-use crate::reader::{Reader, Slot, Spanned};
+use crate::reader::{Reader, Slot, Spanned, misplaced};
 use crate::shape::Shape;
 use crate::shape::secret;
 use crate::syntax::source::Span;
@@ -43,7 +42,8 @@ impl Reader<'_> {
     pub(crate) fn open<'n>(&mut self, node: &'n Node, layout: &Layout) -> Option<CheckedMap<'n>> {
         let Value::Map(entries) = &node.value else {
             let why = format!("valid fields for {}: {}", self.context(layout), first_names(layout));
-            return self.reject(self.type_error(node, "a map").why(why));
+            let help = correction::expand(node, layout);
+            return self.reject(self.type_error(node, "a map").why(why).maybe_help(help));
         };
         let mut map = CheckedMap {
             fields: BTreeMap::new(),
@@ -51,7 +51,7 @@ impl Reader<'_> {
             incomplete: node.truncated,
             span: node.span,
         };
-        let mut suggested = Vec::new();
+        let mut unknown = Vec::new();
         for entry in self.deduplicate(entries) {
             if layout.field(&entry.key).is_some() {
                 map.fields.insert(&entry.key, entry);
@@ -59,13 +59,11 @@ impl Reader<'_> {
                 map.rest.push(entry);
             } else {
                 map.incomplete = true;
-                if self.is_full() {
-                    continue;
-                }
-                suggested.extend(layout.suggest(&entry.key));
-                self.report_unknown_field(entry, layout, &map);
+                unknown.push(entry);
             }
         }
+
+        let suggested = self.report_unknown_fields(unknown, layout, &map);
         if !node.truncated {
             for field in layout.fields {
                 let given = map.fields.contains_key(field.name) || suggested.contains(&field.name);
@@ -164,10 +162,40 @@ impl Reader<'_> {
         }
     }
 
+    /// Reports the `unknown` entries of a map, and returns the fields that they were probably meant to be.
+    fn report_unknown_fields(
+        &mut self,
+        mut unknown: Vec<&Entry>,
+        layout: &Layout,
+        map: &CheckedMap<'_>,
+    ) -> Vec<&'static str> {
+        let mut suggested = Vec::new();
+        if unknown.is_empty() || self.is_full() {
+            return suggested;
+        }
+
+        if let Some(correction) = Correction::find(map, &unknown, layout) {
+            let diagnostic = correction.diagnostic(&self.context(layout));
+            self.inside(&correction.first().key, |reader| reader.report(diagnostic));
+            unknown.retain(|entry| !correction.covers(&entry.key));
+            suggested.push("tasks");
+        }
+
+        for entry in unknown {
+            if self.is_full() {
+                break;
+            }
+            suggested.extend(layout.suggest(&entry.key));
+            self.report_unknown_field(entry, layout, map);
+        }
+        suggested
+    }
+
     fn report_unknown_field(&mut self, entry: &Entry, layout: &Layout, map: &CheckedMap<'_>) {
         let misuse = replacement_hint(&entry.key, layout)
             .or_else(|| service::misuse_hint(&entry.key, layout))
-            .or_else(|| transfer::misplaced_option_hint(&entry.key, layout));
+            .or_else(|| transfer::misplaced_option_hint(&entry.key, layout))
+            .or_else(|| misplaced::hint(&entry.key, map, self.path(), layout));
         let suggested = layout.suggest(&entry.key).filter(|name| !map.fields.contains_key(name));
         let executors: Vec<&str> = layout.names(Presence::Executor).collect();
         let is_executor = misuse.is_none()
@@ -187,8 +215,7 @@ impl Reader<'_> {
             if layout.all_names().nth(LISTED_FIELDS_MAX).is_none() {
                 diagnostic.why(format!("expected one of {}", list(layout.all_names())))
             } else if misuse.is_none() && suggested.is_none() {
-                let closest = list(closest(&entry.key, layout.all_names()));
-                diagnostic.why(format!("the closest names are {closest}; `berth explain` lists all fields"))
+                diagnostic.why("`berth explain` lists all fields")
             } else {
                 diagnostic
             }
@@ -201,15 +228,12 @@ impl Reader<'_> {
             )
         } else if misuse.is_some() {
             misuse
-        } else if is_task_field_in_control(&entry.key, layout) {
-            Some(format!("{} is a field of the task; move it up one level", quote(&entry.key)))
         } else if is_run_limit_in_trigger(&entry.key, layout) {
             Some("set `concurrency: { limit: N, overlap: POLICY }` at the top level of the job".to_owned())
         } else {
             suggested
                 .or_else(|| nearest(&entry.key, executors.iter().copied().filter(|_| is_executor)))
                 .map(did_you_mean)
-                .or_else(|| misplaced_field_hint(&entry.key))
         };
         self.inside(&entry.key, |reader| reader.report(diagnostic.maybe_help(help)));
     }
@@ -242,6 +266,11 @@ fn replacement_hint(key: &str, layout: &Layout) -> Option<String> {
         "image" if layout.title == ExecFields::LAYOUT.title => {
             "to run an image, replace `exec` with `container: { image: NAME, command: [...] }`"
         }
+        "calendar" | "on_calendar" | "OnCalendar"
+            if [ScheduleFields::LAYOUT.title, ExceptFields::LAYOUT.title].contains(&layout.title) =>
+        {
+            "write the times as a `cron` expression, or name a business calendar in `schedule.business_days`"
+        }
         "writable" if layout.title == ContainerFields::LAYOUT.title => {
             "remove it; a container's root file system is always writable"
         }
@@ -260,18 +289,4 @@ fn is_run_limit_in_trigger(key: &str, layout: &Layout) -> bool {
     [ScheduleFields::LAYOUT.title, EventsFields::LAYOUT.title].contains(&layout.title)
         && (["concurrency", "overlap"].contains(&key)
             || JobFields::LAYOUT.suggest(key) == Some("concurrency"))
-}
-
-/// Returns true if `key` is a field of a task, such as `timeout`, set inside its `approval` or `job`.
-fn is_task_field_in_control(key: &str, layout: &Layout) -> bool {
-    [ApprovalFields::LAYOUT.title, ChildJobFields::LAYOUT.title].contains(&layout.title)
-        && TaskFields::LAYOUT.field(key).is_some()
-        && layout.fields.iter().all(|field| !field.aka.contains(&key))
-}
-
-/// Returns a hint if `key` is a valid field of a different map.
-fn misplaced_field_hint(key: &str) -> Option<String> {
-    let layouts = crate::fields::layouts();
-    let owner = layouts.iter().find(|layout| layout.field(key).is_some())?;
-    Some(format!("{} is a field of {}", quote(key), owner.title_with_article()))
 }

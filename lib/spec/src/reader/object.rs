@@ -124,29 +124,25 @@ impl Layout {
         self.other.is_some() && self.suggest(key).is_none()
     }
 
+    /// Returns the field that lists `key` among its common incorrect names.
+    pub(crate) fn synonym(&self, key: &str) -> Option<&'static str> {
+        let lower = key.to_lowercase();
+        self.fields.iter().find(|field| field.aka.contains(&lower.as_str())).map(|field| field.name)
+    }
+
     /// Returns the field that an unknown key was most likely meant to be. If extra keys are allowed, short
     /// names are not fuzzy-matched, so that `gpu` is not mistaken for `cpu`.
     pub(crate) fn suggest(&self, key: &str) -> Option<&'static str> {
         let lower = key.to_lowercase();
-        let also_known = self.fields.iter().find(|field| field.aka.contains(&lower.as_str())).map(|f| f.name);
         let candidates = self
             .public_fields()
             .filter(|field| self.other.is_none() || field.name.len() >= 5 || field.name == lower);
-        also_known.or_else(|| nearest(key, candidates.map(|field| field.name)))
+        self.synonym(key).or_else(|| nearest(key, candidates.map(|field| field.name)))
     }
 
     /// Returns the documentation as a single line.
     pub(crate) fn summary(&self) -> String {
         join_lines(self.doc)
-    }
-
-    /// Returns the title in a form that fits into a sentence, such as "a task" or "the job".
-    pub(crate) fn title_with_article(&self) -> String {
-        match self.title {
-            "task" => "a task".to_owned(),
-            title if title.starts_with("the ") => title.to_owned(),
-            title => format!("`{title}`"),
-        }
     }
 
     pub(crate) fn schema(&self) -> Value {

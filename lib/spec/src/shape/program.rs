@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::diagnostic::wording::quote;
 use crate::fields::{FileFields, VolumeFields};
+use crate::reader::correction::split_command;
 use crate::reader::{Reader, Spanned};
 use crate::shape::collection::OneOrMore;
 use crate::shape::template::{self, AnyText, Argument, OutputReference};
@@ -24,17 +25,7 @@ impl Shape for Command {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         const EXPECTED: &str = "a list of strings";
         if let Some(scalar) = node.scalar().filter(|scalar| scalar.kind() != ScalarKind::Null) {
-            let words: Vec<String> =
-                scalar.text.split_whitespace().map(crate::diagnostic::wording::double_quote).collect();
-            let has_shell = scalar.text.contains(['|', '>', '<', '&', ';', '$', '*', '"', '\'', '`', '\n']);
-            let help = if has_shell {
-                format!(
-                    "to use a shell: [\"/bin/sh\", \"-c\", {}]",
-                    crate::diagnostic::wording::double_quote(&scalar.text)
-                )
-            } else {
-                format!("use a list: [{}]", words.join(", "))
-            };
+            let help = format!("use `command: [{}]`", split_command(&scalar.text).join(", "));
             return reader.reject(
                 reader.type_error(node, EXPECTED).why("the command is not run through a shell").help(help),
             );
