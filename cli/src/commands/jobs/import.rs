@@ -7,6 +7,7 @@
 mod draft;
 mod fields;
 mod files;
+mod host;
 mod job_name;
 mod outcome;
 mod shell;

@@ -7,13 +7,13 @@ use std::path::Path;
 
 use clap::Args;
 use jiff::tz::TimeZone;
-use nix::unistd::User;
 use serde_json::{Value, json};
 
 use self::lines::{Entry, Line};
-use super::draft::{Draft, NO_FIELD, NOTIFY, USER, Unsupported, literal};
+use super::draft::{Draft, EMAIL, NO_FIELD, USER, Unsupported, literal, with_setup};
 use super::files::Files;
-use super::job_name;
+use super::host;
+use super::job_name::{self, WRAPPERS};
 use super::shell::{Script, file_name};
 use crate::commands::jobs::schedule::invalid_schedule;
 use crate::failure::Failure;
@@ -25,6 +25,8 @@ const BUILTINS: [&str; 16] = [
     "case", "cd", "command", "eval", "exec", "export", "for", "if", "set", "source", "time", "trap", "ulimit",
     "umask", "until", "while",
 ];
+/// Common accounts that are not also the names of programs.
+const ACCOUNTS: [&str; 7] = ["admin", "apache", "ec2-user", "nobody", "pi", "ubuntu", "www-data"];
 const USER_COLUMN: &str =
     "it may be a user name rather than a program; if so, import the file with --user-column";
 const START_DIR: &str = "cron starts commands in the user's home directory, but a task starts in an empty one; \
@@ -104,6 +106,7 @@ fn fields(entry: &Entry<'_>, task: &str, zone: &str, unsupported: &mut Vec<Unsup
         entry.input.as_ref().map(|input| json!({ "stdin": { "text": literal(input), "executable": false } }));
     json!({
         "schedule": schedule,
+        "owner": entry.variable("MAILTO"),
         "concurrency": "unlimited",
         "notify": (entry.env.get("MAILTO") == Some(&"")).then(|| json!([])),
         "tasks": [{ "name": task, "exec": { "command": command(entry) }, "env": env, "files": files }],
@@ -112,13 +115,16 @@ fn fields(entry: &Entry<'_>, task: &str, zone: &str, unsupported: &mut Vec<Unsup
 
 /// The entry's command line. If the entry has input or a `HOME`, an outer shell sets those up first.
 fn command(entry: &Entry<'_>) -> Vec<String> {
-    let input = if entry.input.is_some() { "exec < stdin && " } else { "" };
-    let home = if entry.variable("HOME").is_some() { "cd \"$HOME\" && " } else { "" };
-    let setup = format!("{input}{home}exec \"$@\"");
-    let outer: &[&str] =
-        if input.is_empty() && home.is_empty() { &[] } else { &["/bin/sh", "-c", &setup, "sh"] };
-    let inner = [entry.variable("SHELL").unwrap_or(lines::DEFAULT_SHELL), "-c", &entry.command];
-    outer.iter().chain(&inner).map(|word| literal(word)).collect()
+    let mut setup = Vec::new();
+    if entry.input.is_some() {
+        setup.push("exec < stdin".to_owned());
+    }
+    if entry.variable("HOME").is_some() {
+        setup.push("cd \"$HOME\"".to_owned());
+    }
+
+    let shell = entry.variable("SHELL").unwrap_or(lines::DEFAULT_SHELL);
+    with_setup(&setup, &[shell, "-c", entry.command.as_str()].map(str::to_owned))
 }
 
 /// Reports what the entry relies on that a task does not have.
@@ -134,9 +140,9 @@ fn differences(entry: &Entry<'_>, script: &Script) -> Vec<Unsupported> {
     if first.starts_with('-') || first.chars().all(|c| c.is_ascii_digit() || "*?/,-".contains(c)) {
         report(first, NOT_A_COMMAND);
     }
-    for (name, reason) in [("MAILTO", NOTIFY), ("MLS_LEVEL", NO_FIELD), ("CRON_WITHIN", NO_FIELD)] {
+    for name in ["MLS_LEVEL", "CRON_WITHIN"] {
         if entry.variable(name).is_some() {
-            report(name, reason);
+            report(name, NO_FIELD);
         }
     }
     if let Some(path) = script.relative_path().filter(|_| entry.variable("HOME").is_none()) {
@@ -149,11 +155,14 @@ fn differences(entry: &Entry<'_>, script: &Script) -> Vec<Unsupported> {
         report("\\\\", BACKSLASHES);
     }
     for program in script.commands.iter().flat_map(|command| command.argv()).map(|word| file_name(word)) {
-        match program {
-            "flock" | "lockf" | "lockrun" | "run-one" | "setlock" => report(program, LOCK),
-            "su" | "sudo" | "runuser" => report(program, USER),
-            _ => {}
+        if ["flock", "lockf", "lockrun", "run-one", "setlock"].contains(&program) {
+            report(program, LOCK);
         }
+    }
+    found.extend(host::dependencies(script, &entry.env));
+
+    if entry.variable("MAILTO").is_some() {
+        found.push(Unsupported::note("MAILTO", EMAIL));
     }
     if entry.input.is_some() {
         found.push(Unsupported::note("%", "as in cron, the text after it is the command's input"));
@@ -161,18 +170,30 @@ fn differences(entry: &Entry<'_>, script: &Script) -> Vec<Unsupported> {
     found
 }
 
-/// Returns true if the command's first word could be a user name. The line alone cannot tell, so this
-/// consults the programs and users of this host.
+/// Returns true if the command looks like a user name followed by a program. That this host lacks a program proves
+/// nothing, because the crontab may come from another.
 fn may_start_with_user(entry: &Entry<'_>) -> bool {
     let mut words = entry.command.split_whitespace();
     let (Some(first), Some(second)) = (words.next(), words.next()) else { return false };
+    if ACCOUNTS.contains(&first) {
+        return true;
+    }
+
+    let is_wrapper =
+        |word: &str| WRAPPERS.contains(&word.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.'));
     let path = entry.variable("PATH").unwrap_or_default();
-    let is_program = |word: &str| {
-        BUILTINS.contains(&word) || path.split(':').any(|dir| Path::new(dir).join(word).is_file())
-    };
-    let is_name = first.starts_with(char::is_alphabetic)
-        && first.chars().all(|c| c.is_alphanumeric() || "_-.".contains(c));
-    let has_command = second.starts_with(|c: char| c.is_alphabetic() || "/.[({$~".contains(c));
-    let is_user = || User::from_name(first).is_ok_and(|user| user.is_some());
-    is_name && has_command && (!is_program(first) || (is_program(second) && is_user()))
+    let is_program = is_wrapper(first)
+        || BUILTINS.contains(&first)
+        || path.split(':').any(|dir| Path::new(dir).join(first).is_file());
+    let is_name = first.starts_with(char::is_lowercase)
+        && first.chars().all(|c| c.is_alphanumeric() || "_-".contains(c));
+    if is_program || !is_name {
+        return false;
+    }
+
+    // A file such as `/usr/local/bin/report.lua` is more likely the script of an interpreter.
+    let is_binary = second.starts_with('/') && second.contains("bin/") && !file_name(second).contains('.');
+    is_binary
+        || second.ends_with(".sh")
+        || ["[", "bash", "cd", "if", "php", "python3", "sh"].contains(&second)
 }

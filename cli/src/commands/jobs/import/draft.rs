@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-pub(super) const NOTIFY: &str = "notifications are sent through channels; set `notify: CHANNEL`";
-pub(super) const DOWNLOAD: &str =
-    "downloads require a checksum; list the download in `files` with `url` and `checksum`";
+pub(super) const EMAIL: &str =
+    "no email is sent to this address; create a channel with `berth channel set`, and name it in `notify`";
+pub(super) const DOWNLOAD: &str = "list it in `files` with `url` and `checksum`; for a container, put it in the \
+    image, or set `container.pull_secret` if it holds registry credentials";
 pub(super) const USER: &str = "each run gets its own user; set `security.user` to override it";
 pub(super) const NODES: &str = "give the matching nodes an attribute, and select it in `constraints`";
 pub(super) const VOLUMES: &str =
@@ -55,8 +56,14 @@ pub(super) fn literal(text: &str) -> String {
     text.replace("${", "$${")
 }
 
-/// The distinct variable names in `text` that start with a prefix such as `MESOS_`.
-pub(super) fn variables<'a>(text: &'a str, prefix: &str) -> BTreeSet<&'a str> {
-    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    words.filter(|word| word.starts_with(prefix)).collect()
+/// Returns a task's `command`. If there are `setup` commands, an outer shell runs those first.
+pub(super) fn with_setup(setup: &[String], command: &[String]) -> Vec<String> {
+    let script = format!("{} && exec \"$@\"", setup.join(" && "));
+    let outer = if setup.is_empty() { Vec::new() } else { vec!["/bin/sh", "-c", script.as_str(), "sh"] };
+    outer.into_iter().chain(command.iter().map(String::as_str)).map(literal).collect()
+}
+
+/// The distinct words in `text` that could be names of variables.
+pub(super) fn variables(text: &str) -> BTreeSet<&str> {
+    text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').collect()
 }

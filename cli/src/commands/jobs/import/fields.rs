@@ -1,7 +1,8 @@
 //! Destructive JSON accessors. Each read removes the value, so whatever remains afterward was not converted
 //! and can be reported.
 
-use serde::de::DeserializeOwned;
+use std::str::FromStr;
+
 use serde_json::Value;
 
 use super::draft::{NO_FIELD, Unsupported};
@@ -27,17 +28,38 @@ impl Reasons {
     }
 }
 
-/// Takes the value at a JSON pointer such as `/container/image`. A value of the wrong type is left in place.
-pub(super) fn take<T: DeserializeOwned>(from: &mut Value, pointer: &str) -> Option<T> {
-    let slot = from.pointer_mut(pointer).filter(|slot| !slot.is_null())?;
-    let value = T::deserialize(&*slot).ok()?;
+/// Returns the text of a string, a number or a boolean. Chronos accepts each in place of the others.
+pub(super) fn scalar(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
+        Value::Null | Value::Array(_) | Value::Object(_) => None,
+    }
+}
+
+pub(super) fn boolean(value: &Value) -> Option<bool> {
+    scalar(value)?.to_lowercase().parse().ok()
+}
+
+/// Takes the value at a JSON pointer such as `/container/image`. A value that `convert` rejects is left in place.
+fn take<T>(from: &mut Value, pointer: &str, convert: impl Fn(&Value) -> Option<T>) -> Option<T> {
+    let slot = from.pointer_mut(pointer)?;
+    let value = convert(slot)?;
     slot.take();
     Some(value)
 }
 
 /// Takes a string. Returns `None` if it is empty.
 pub(super) fn text(from: &mut Value, pointer: &str) -> Option<String> {
-    take::<String>(from, pointer).filter(|text| !text.is_empty())
+    take(from, pointer, scalar).filter(|text| !text.is_empty())
+}
+
+pub(super) fn number<T: FromStr>(from: &mut Value, pointer: &str) -> Option<T> {
+    take(from, pointer, |value| scalar(value)?.parse().ok())
+}
+
+pub(super) fn flag(from: &mut Value, pointer: &str) -> Option<bool> {
+    take(from, pointer, boolean)
 }
 
 /// Takes the value if it equals `expected`, ignoring case. Returns true if it did.
@@ -67,12 +89,12 @@ pub(super) fn discard(from: &mut Value, names: &[&str]) {
     }
 }
 
-/// Reports the path of every value that was not taken. Omits the values, which may be secrets.
+/// Reports the path of every value that was not taken. Omits the values of unknown fields, which may be secrets.
 pub(super) fn leftovers(value: &Value, path: &str, reasons: &Reasons) -> Vec<Unsupported> {
     let field = |(name, value): (&String, &Value)| {
         let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
         let nested = leftovers(value, &path, reasons);
-        match reasons.explain(name, &path) {
+        match reasons.explain(name, &with_value(&path, value)) {
             Some(unsupported) if !nested.is_empty() => vec![unsupported],
             _ => nested,
         }
@@ -83,7 +105,33 @@ pub(super) fn leftovers(value: &Value, path: &str, reasons: &Reasons) -> Vec<Uns
             .zip(items)
             .flat_map(|(at, item)| leftovers(item, &format!("{path}[{at}]"), reasons))
             .collect(),
-        _ if value.is_null() || *value == false || *value == "" || *value == 0.0 => Vec::new(),
+        _ if value.is_null() || boolean(value) == Some(false) || *value == "" || *value == 0.0 => Vec::new(),
         _ => vec![Unsupported::new(path, NO_FIELD)],
+    }
+}
+
+/// Describes a field and what remains of its value, so that the spec keeps it.
+fn with_value(path: &str, value: &Value) -> String {
+    let mut rest = value.clone();
+    if let Value::Array(items) = &mut rest {
+        items.retain(|item| !item.is_null());
+    }
+
+    let text = rest.to_string();
+    if may_hold_credentials(&text) { path.to_owned() } else { format!("{path} {text}") }
+}
+
+/// Returns true if `text` may have a URL with a password or a signature.
+pub(super) fn may_hold_credentials(text: &str) -> bool {
+    text.contains("://") && text.contains(['@', '?'])
+}
+
+/// Recursively removes nulls, which importers use for fields that the spec should omit.
+pub(super) fn remove_nulls(value: &mut Value) {
+    if let Value::Array(items) = value {
+        items.iter_mut().for_each(remove_nulls);
+    } else if let Value::Object(fields) = value {
+        fields.retain(|_, field| !field.is_null());
+        fields.values_mut().for_each(remove_nulls);
     }
 }

@@ -9,6 +9,7 @@ use berth_spec::{Parsed, Severity};
 use clap::Args;
 use serde_json::{Value, json};
 
+use super::fields::remove_nulls;
 use crate::failure::Failure;
 use crate::session::contexts::default_tenant;
 use crate::spec_file::{STDIN, cannot_read};
@@ -88,15 +89,5 @@ impl Files {
             written.map_err(|error| write_error(&path, error))?;
         }
         Ok(())
-    }
-}
-
-/// Recursively removes nulls, which importers use for fields that the spec should omit.
-fn remove_nulls(value: &mut Value) {
-    if let Value::Array(items) = value {
-        items.iter_mut().for_each(remove_nulls);
-    } else if let Value::Object(fields) = value {
-        fields.retain(|_, field| !field.is_null());
-        fields.values_mut().for_each(remove_nulls);
     }
 }

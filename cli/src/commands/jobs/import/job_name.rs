@@ -15,9 +15,9 @@ const SETUP_COMMANDS: [&str; 17] = [
 ];
 /// Programs that run another program or a script. The job is named after that instead.
 #[rustfmt::skip]
-const WRAPPERS: [&str; 19] = [
-    "bash", "chronic", "env", "exec", "flock", "ionice", "nice", "node", "nohup", "perl", "php", "python",
-    "python3", "ruby", "runuser", "sh", "sudo", "time", "timeout",
+pub(super) const WRAPPERS: [&str; 24] = [
+    "bash", "chronic", "cronic", "dash", "env", "exec", "flock", "ionice", "ksh", "nice", "node", "nohup", "perl",
+    "php", "python", "python3", "ruby", "run-one", "runuser", "sh", "sudo", "time", "timeout", "zsh",
 ];
 /// Used when no name can be derived from the command.
 const FALLBACK_NAME: &str = "job";

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use berth_client::JobSpec;
 use berth_spec::{Code, Parsed, TODO, escape};
+use berth_types::job_spec::template::Template;
 use serde_json::{Value, json};
 
 use super::draft::{Draft, Unsupported};
@@ -50,16 +51,32 @@ pub(super) fn check(drafts: Vec<Draft>, files: &Files) -> Vec<Outcome> {
     drafts.into_iter().map(check).collect()
 }
 
-/// Removes environment variables that look like secrets, because specs are visible to other users.
+/// Replaces the values of variables that look like secrets with references, because specs are visible to other users.
 fn without_secrets(parsed: Parsed, unsupported: &mut Vec<Unsupported>) -> JobSpec {
     let secrets = parsed.warnings.iter().filter(|warning| warning.code == Code::LiteralSecret);
     let names: BTreeSet<&str> = secrets.filter_map(|warning| warning.path.rsplit('.').next()).collect();
     let mut job = parsed.job;
-    for task in &mut job.tasks {
-        task.env.retain(|(name, _)| !names.contains(name.as_str()));
+
+    for (name, value) in job.tasks.iter_mut().flat_map(|task| &mut task.env) {
+        if !names.contains(name.as_str()) {
+            continue;
+        }
+
+        // The servers reject the spec until the secret exists, so this needs no `todo`.
+        let secret = format!("{}/{name}", job.name);
+        if let Ok(reference) = Template::parse(&format!("${{secrets.{secret}}}")) {
+            *value = reference;
+            let reason = format!(
+                "it looks like a secret; store it with `berth secret set {secret} --tenant {}`",
+                job.tenant
+            );
+            unsupported.push(Unsupported::note(name.as_str(), reason));
+        } else {
+            *value = Template::literal("");
+            unsupported
+                .push(Unsupported::new(name.as_str(), "it looks like a secret; use `${secrets.NAME}`"));
+        }
     }
-    let reason = "it looks like a secret; store it with `berth secret set` and reference it in the spec";
-    unsupported.extend(names.into_iter().map(|name| Unsupported::new(name, reason)));
     job
 }
 

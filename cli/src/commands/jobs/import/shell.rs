@@ -81,9 +81,11 @@ impl HereDocument {
 /// A simple command. Quotes are removed from its words, and each expansion is reduced to `$`.
 #[derive(Debug, Default)]
 pub(super) struct Command {
-    words: Vec<String>,
-    /// The targets of its redirections.
-    files: Vec<String>,
+    pub(super) words: Vec<String>,
+    /// The files that its redirections read.
+    pub(super) inputs: Vec<String>,
+    /// The files that its redirections write.
+    pub(super) outputs: Vec<String>,
     /// True if the command is inside `$(...)` or backquotes.
     pub(super) is_substitution: bool,
 }
@@ -127,7 +129,7 @@ impl Command {
         let operands = argv.iter().skip(1).filter(|word| !word.starts_with('-'));
         let path_count =
             if FILE_PROGRAMS.contains(&program) { argv.len() } else { usize::from(program == "find") };
-        let paths = operands.take(path_count).chain(&self.files).map(String::as_str);
+        let paths = operands.take(path_count).chain(&self.inputs).chain(&self.outputs).map(String::as_str);
         let is_text = ["echo", "printf", "sed", "awk", "expr", "date", "find"].contains(&program);
         let words = argv.iter().skip(usize::from(program == ".")).filter(|_| !is_text);
         let values = words.filter_map(|word| word.rsplit('=').next()).filter(|word| looks_like_path(word));
@@ -229,7 +231,8 @@ impl Script {
                         is_script: command.words.iter().any(|word| SHELLS.contains(&file_name(word))),
                     }),
                     operator if operator == "<<<" || is_descriptor => {}
-                    _ => command.files.push(word),
+                    "<" => command.inputs.push(word),
+                    _ => command.outputs.push(word),
                 }
                 continue;
             }

@@ -87,13 +87,6 @@ fn unknown_fields_are_reported_and_escaped() {
 }
 
 #[test]
-fn disabled_job_has_no_schedule() {
-    let job = |disabled| json!({ "name": "a", "command": "x", "schedule": "R//PT1H", "disabled": disabled });
-    assert_contains(&chronos_file(&job(false).to_string()), &["\nschedule:"]);
-    assert_contains(&chronos_file(&job(true).to_string()), &["# Note: disabled"]);
-}
-
-#[test]
 fn wrongly_typed_values_do_not_panic() {
     fn pointers(value: &Value, at: String) -> Vec<String> {
         let fields = value.as_object().into_iter().flatten().map(|(name, inner)| (name.clone(), inner));
@@ -119,17 +112,10 @@ fn name_collision_never_changes_upstream_job() {
 }
 
 #[test]
-fn reports_implicit_chronos_features() {
-    let job = r#"{"name": "a", "command": "x $HOST", "arguments": ["$CHRONOS_JOB_NAME"],
-        "container": {"image": "x"}, "disabled": "true", "schedule": "R//PT1H"}"#;
-    assert_contains(&chronos_file(job), &["- \"HOST", "- \"CHRONOS_JOB", "host network", "is disabled"]);
-}
-
-#[test]
 fn crontab_variables_reach_the_command() {
-    let spec = crontab("APP=/srv/shop\nRAW=${APP}\nLOGNAME=x\n0 4 * * * du -s $APP/var $(date +\\%F)");
+    let spec = crontab("APP=/opt/shop\nRAW=${APP}\nLOGNAME=x\n0 4 * * * du -s $APP/var $(date +\\%F)");
     insta::assert_snapshot!("crontab", spec);
-    assert_converted(&spec, &[r#""APP": "/srv/shop""#, r#""PATH": "/usr/bin:/bin""#]);
+    assert_converted(&spec, &[r#""APP": "/opt/shop""#, r#""PATH": "/usr/bin:/bin""#]);
 }
 
 #[test]
@@ -140,9 +126,13 @@ fn crontab_settings_are_converted() {
         ("CRON_TZ=Asia/Tokyo\n@daily /bin/x", r#"timezone: "Asia/Tokyo""#),
         ("TZ=Asia/Tokyo\n@daily /bin/x", r#""TZ": "Asia/Tokyo""#),
         ("SHELL=/bin/bash\n@daily /bin/x", r#"["/bin/bash", "-c", "/bin/x"]"#),
-        ("HOME=/srv\n@daily ./x ~/y", r#""cd \"$HOME\" && exec \"$@\"", "sh", "/bin/sh", "-c", "./x ~/y"]"#),
+        ("HOME=/opt\n@daily ./x ~/y", r#""cd \"$HOME\" && exec \"$@\"", "sh", "/bin/sh", "-c", "./x ~/y"]"#),
+        ("MAILTO=ops@localhost\n@daily /bin/x", r#"owner: "ops@localhost""#),
+        ("@daily php /opt/app/cron.php", "old-cron"),
+        ("@daily php8.2 /usr/local/bin/composer update", "composer update"),
+        ("@daily bundle exec rake", "old-bundle"),
         ("@daily cat%a", r#""stdin": { text: "a\n""#),
-        ("@daily cd /srv && cat a", "old-cat"),
+        ("@daily cd /opt && cat a", "old-cat"),
         ("@daily cat /etc/hostname", "old-cat"),
     ] {
         assert_converted(&crontab(text), &[expected]);
@@ -159,10 +149,14 @@ fn crontab_differences_block_the_spec() {
         ("@daily www-data php /srv/cron.php", "www-data: it may be a user name"),
         ("@daily root /bin/x", "user root"),
         ("@daily sudo /bin/x", "sudo"),
-        ("MAILTO=ops\n@daily /bin/x", "MAILTO"),
+        (
+            "0 4 * * * tar cf - /var/log/apt | gzip > /data/logs.tgz",
+            "the host's /data/logs.tgz, /var/log/apt:",
+        ),
+        ("APP=/srv/app\nDB=localhost\n@daily du $APP", "the host's /srv/app, localhost:"),
+        ("@daily docker system prune", "docker"),
         ("MLS_LEVEL=SystemHigh\n@daily /bin/x", "MLS_LEVEL"),
         ("RANDOM_DELAY=soon\n@daily /bin/x", "RANDOM_DELAY"),
-        ("DB_PASSWORD=hunter2\n@daily /bin/x", "DB_PASSWORD"),
         ("@daily rm -rf $HOME/cache", "HOME"),
         ("@daily rm -rf /var/cache/$LOGNAME", "LOGNAME"),
         ("@daily rm -rf cache", "the path cache"),
@@ -171,17 +165,15 @@ fn crontab_differences_block_the_spec() {
         ("@daily -n /bin/x", "-n"),
         ("0 0 2 * * * /bin/x", "*"),
     ] {
-        let spec = crontab(text);
-        assert_blocked(&spec, what);
-        assert!(!spec.contains("hunter2"), "{spec}");
+        assert_blocked(&crontab(text), what);
     }
 }
 
 #[test]
 fn setting_blocks_every_crontab_entry_that_it_applies_to() {
     let specs =
-        import_file("crontab - --timezone UTC --user-column", "@daily app a\nMAILTO=ops\n@daily app b");
-    assert_eq!(["user app", "MAILTO: "].map(|what| specs.matches(what).count()), [2, 1], "{specs}");
+        import_file("crontab - --timezone UTC --user-column", "@daily app a\nMLS_LEVEL=a\n@daily app b");
+    assert_eq!(["user app", "MLS_LEVEL: "].map(|what| specs.matches(what).count()), [2, 1], "{specs}");
 }
 
 #[test]
@@ -214,7 +206,22 @@ fn chronos_settings_are_converted() {
         (json!({ "schedule": "R//PT1H", "concurrent": "true" }), "concurrency: unlimited"),
         (json!({ "shell": "false", "arguments": ["a b"] }), r#"["x", "a b"]"#),
         (json!({ "command": "x $A", "environmentVariables": [pair("1"), pair("2")] }), r#""A": "1""#),
-        (json!({ "description": "text", "disk": 256 }), "# Note: disk"),
+        (json!({ "disk": 256, "async": true }), "# Note: disk 256"),
+        (json!({ "description": "text" }), "\ndescription: \"text\""),
+        (json!({ "owner": "a@b.org", "ownerName": "Ann" }), "\nowner: \"Ann <a@b.org>\""),
+        (json!({ "owner": "a@b.org" }), "# Note: owner: no email"),
+        (json!({ "maxCompletionTime": 600 }), "timeout: 10m"),
+        (json!({ "retries": "4" }), "max_attempts: 5"),
+        (json!({ "schedule": "R3//PT1H" }), "count: 3"),
+        // `catch_up: latest` is the default, which a spec omits.
+        (json!({ "schedule": "R/2026-01-01/P1D" }), r#"schedule: { iso: "R/2026-01-01/P1D" }"#),
+        (json!({ "command": "x $HOST $MESOS_SANDBOX" }), r#""HOST": "${node.name}""#),
+        (json!({ "uris": ["https://example.org/a.tgz"] }), "&& tar -xf ./a.tgz && exec"),
+        (json!({ "constraints": [["rack", "LIKE", "a|b"]] }), "rack in (a, b)"),
+        (json!({ "constraints": [["hostname", "UNLIKE", "db.local"]] }), "name != db.local"),
+        (json!({ "container": { "image": "i", "network": "HOST" } }), "\n    network: host"),
+        (json!({ "container": { "image": "i", "forcePullImage": true } }), "# Note: host network"),
+        (json!({ "container": { "image": "i" }, "command": "/app/x $A", "runAsUser": "root" }), "/app/x"),
     ] {
         assert_converted(&chronos(job), &[expected]);
     }
@@ -225,14 +232,76 @@ fn chronos_differences_block_the_spec() {
     for (job, what) in [
         (json!({ "newField": 1 }), "newField"),
         (json!({ "runAsUser": "etl" }), "runAsUser"),
+        (json!({ "shell": false, "arguments": ["/srv/a b"] }), "the host's /srv/a b:"),
+        (json!({ "container": { "image": "i" }, "command": "curl localhost" }), "the host's localhost"),
+        (json!({ "container": { "image": "i" }, "command": "cd $MESOS_SANDBOX" }), "MESOS_SANDBOX"),
+        (json!({ "container": { "image": "i" }, "uris": ["https://example.org/a"] }), "uris ["),
+        (json!({ "uris": ["https://ann:hunter2@example.org/a"] }), "uris: "),
+        (json!({ "constraints": [["rack", "LIKE", "a.*"]] }), "constraints [["),
         (json!({ "arguments": ["--dry-run"] }), "arguments"),
         (json!({ "command": "https://example.org/job.sh" }), "the URL"),
         (json!({ "command": "$JAVA_HOME/bin/java" }), "JAVA_HOME"),
-        (json!({ "schedule": "R1//PT1H" }), "the schedule's empty start time"),
-        (json!({ "schedule": "R//PT1H", "parents": ["b"] }), "schedule"),
     ] {
         assert_blocked(&chronos(job), what);
     }
-    let jobs = r#"[{"name": "a", "command": "x", "softError": true}, {"name": "b", "command": "x", "parents": ["a"]}]"#;
-    assert_blocked(&chronos_file(jobs), "the parent a");
+}
+
+#[test]
+fn join_depends_on_the_ancestors() {
+    let import_child = |parents: &[&str]| {
+        let jobs = json!([
+            { "name": "top", "command": "x", "schedule": "R//PT1H" },
+            { "name": "other", "command": "x", "schedule": "R//PT2H" },
+            { "name": "slow", "command": "x", "parents": ["top"] },
+            { "name": "fast", "command": "x", "parents": ["top"] },
+            { "name": "mixed", "command": "x", "parents": ["top", "other"] },
+            { "name": "soft", "command": "x", "parents": ["top"], "softError": true },
+            { "name": "end", "command": "x", "parents": parents },
+        ]);
+        chronos_file(&jobs.to_string()).split_once("# Imported from end").unwrap().1.to_owned()
+    };
+
+    assert_converted(&import_child(&["slow", "fast"]), &["], join: same_run"]);
+    assert_converted(&import_child(&["top", "slow"]), &["], join: same_run"]);
+    assert_converted(&import_child(&["slow", "mixed"]), &["], join: latest"]);
+    assert_converted(&import_child(&["slow", "absent"]), &["], join: latest", "# Note: ancestors"]);
+    assert_converted(&import_child(&["soft"]), &["on: ended"]);
+    assert_blocked(&import_child(&["soft", "slow"]), "the parent soft");
+}
+
+#[test]
+fn time_zones_have_their_meaning_in_java() {
+    for (zone, expected) in [
+        ("PST", r#"T18:32:00/P1D", timezone: "America/Los_Angeles""#),
+        ("BST", r#"timezone: "Asia/Dhaka""#),
+        ("Asia/Tokyo", r#"timezone: "Asia/Tokyo""#),
+        ("GMT+8", r#"T18:32:00+08:00/P1D" }"#),
+        ("GMT-0330", r#"T18:32:00-03:30/P1D" }"#),
+        ("CEST", "# Note: scheduleTimeZone CEST: Java reads it as UTC"),
+    ] {
+        let job = json!({ "schedule": "R/2026-01-10T18:32:00Z/P1D", "scheduleTimeZone": zone });
+        assert_converted(&chronos(job), &[expected]);
+    }
+}
+
+#[test]
+fn omitted_schedule_is_kept_as_a_comment() {
+    for (job, comment) in [
+        (json!({ "schedule": "R/2026-01-01/P1D", "disabled": "true" }), r#""iso":"R/2026-01-01/P1D""#),
+        (json!({ "parents": ["b"], "disabled": true }), r#"omits `after: {"jobs":["old-b"]"#),
+        (json!({ "schedule": "R1//PT24H", "epsilon": "PT5M" }), "# Note: schedule R1//PT24H"),
+        (json!({ "schedule": "R0/2026-01-01/P1D", "scheduleTimeZone": "PST" }), "# Note: schedule R0/"),
+        (json!({ "schedule": "R//PT1H", "parents": ["b"] }), "# Note: schedule \"R//PT1H\""),
+    ] {
+        let spec = chronos(job);
+        assert_converted(&spec, &[comment]);
+        assert!(!spec.contains("\nschedule:"), "{spec}");
+    }
+}
+
+#[test]
+fn secret_becomes_a_reference() {
+    let spec = crontab("DB_PASSWORD=hunter2\n@daily /bin/x");
+    assert_converted(&spec, &["${secrets.old-x/DB_PASSWORD}", "berth secret set old-x/DB_PASSWORD"]);
+    assert!(!spec.contains("hunter2"), "{spec}");
 }

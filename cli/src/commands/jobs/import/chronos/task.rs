@@ -1,0 +1,193 @@
+//! Converts what a Chronos job runs to a task, using the Chronos defaults for omitted fields.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::commands::jobs::import::draft::{DOWNLOAD, NETWORK, Unsupported, literal, variables, with_setup};
+use crate::commands::jobs::import::fields::{
+    boolean, flag, may_hold_credentials, number, scalar, take_if_equal, text, translate,
+};
+use crate::commands::jobs::import::host;
+use crate::commands::jobs::import::job_name::sanitize;
+use crate::commands::jobs::import::shell::{Script, file_name};
+
+const SANDBOX_VARIABLE: &str = "MESOS_SANDBOX";
+const FETCHED: &str =
+    "each attempt downloads them with the node's curl; to verify a checksum, use `files` instead";
+
+pub(super) fn convert(
+    job: &mut Value,
+    name: &str,
+    unsupported: &mut Vec<Unsupported>,
+) -> Result<Value, String> {
+    let command = text(job, "/command");
+    let image = text(job, "/container/image");
+    if command.is_none() && image.is_none() {
+        return Err("the job has neither a `command` nor a `container`".to_owned());
+    }
+    if command.as_deref().is_some_and(is_url) {
+        unsupported.push(Unsupported::new("the URL in `command`", DOWNLOAD));
+    }
+
+    let has_shell = flag(job, "/shell").unwrap_or(true) && command.is_some();
+    let mut words = Vec::from_iter(command);
+    let line = if has_shell {
+        let line = words.concat();
+        words.splice(..0, ["/bin/sh", "-c"].map(str::to_owned));
+        line
+    } else {
+        words.extend(translate(job, "arguments", scalar));
+        shlex::try_join(words.iter().map(String::as_str)).map_err(|error| error.to_string())?
+    };
+    let script = Script::scan(&line);
+    let mentioned = variables(&line);
+
+    // If a variable is listed twice, Chronos uses the first value.
+    let pairs = translate(job, "environmentVariables", |pair| {
+        Some((scalar(&pair["name"])?, scalar(&pair["value"])?))
+    });
+    let given: BTreeMap<&str, &str> =
+        pairs.iter().rev().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    let mut env: BTreeMap<&str, String> = given.iter().map(|(name, value)| (*name, literal(value))).collect();
+    for (variable, value) in provided_variables(job, name) {
+        if mentioned.contains(variable) {
+            env.insert(variable, value);
+        }
+    }
+
+    let mut task = settings(job, name);
+    task["env"] = json!(env);
+
+    let Some(image) = image else {
+        // The command inherited the files and variables of the Mesos agent.
+        unsupported.extend(host::dependencies(&script, &given));
+        unsupported.extend(script.unset_variables(|name| name == SANDBOX_VARIABLE || env.contains_key(name)));
+
+        let mut setup = translate(job, "fetch", download);
+        setup.extend(translate(job, "uris", download));
+        if !setup.is_empty() {
+            unsupported.push(Unsupported::note("URIs", FETCHED));
+        }
+        if mentioned.contains(SANDBOX_VARIABLE) {
+            setup.push(format!("export {SANDBOX_VARIABLE}=\"$PWD\""));
+        }
+        task["exec"] = json!({ "command": with_setup(&setup, &words) });
+        return Ok(task);
+    };
+
+    // Any other variable may come from the image.
+    let is_from_mesos = |name: &str| name.starts_with("CHRONOS_") || name.starts_with("MESOS_");
+    unsupported.extend(script.unset_variables(|name| !is_from_mesos(name) || env.contains_key(name)));
+
+    if job["container"]["network"].is_null() {
+        unsupported.push(Unsupported::note("host network", NETWORK));
+        unsupported.extend(host::network_dependency(&script, &given));
+    } else if take_if_equal(job, "/container/network", "host") {
+        unsupported.push(Unsupported::note("host network", "the node's policy must allow it"));
+        task["network"] = json!("host");
+    }
+    take_container_defaults(job);
+
+    // Early versions of Mesos named images by URL.
+    let image = literal(image.trim_start_matches("docker://").trim_start_matches('/'));
+    let mut words: Vec<String> = words.iter().map(|word| literal(word)).collect();
+    let entrypoint = has_shell.then(|| [words.remove(0)]);
+    let command = (!words.is_empty()).then_some(words);
+    task["container"] = json!({ "image": image, "entrypoint": entrypoint, "command": command });
+    Ok(task)
+}
+
+/// Converts the fields that do not depend on the executor.
+fn settings(job: &mut Value, name: &str) -> Value {
+    let mut amount = |pointer: &str| number::<f64>(job, pointer).filter(|amount| *amount > 0.0);
+    let millicores = (amount("/cpus").unwrap_or(0.1) * 1000.0).max(1.0);
+    let mebibytes = amount("/mem").unwrap_or(128.0).ceil();
+    let timeout = amount("/maxCompletionTime").map(|seconds| format!("{seconds:.0}s"));
+
+    let gpus = number::<u32>(job, "/gpus").filter(|count| *count > 0);
+    let retries = number::<u32>(job, "/retries").unwrap_or(2);
+    let constraints = translate(job, "constraints", constraint).concat();
+    json!({
+        "name": sanitize(name),
+        "resources": { "cpu": format!("{millicores:.0}m"), "memory": format!("{mebibytes:.0}Mi"), "gpu": gpus },
+        "constraints": (!constraints.is_empty()).then_some(constraints),
+        "timeout": timeout,
+        "retry": { "max_attempts": retries.saturating_add(1), "backoff": { "initial": "1m", "factor": 1 } },
+    })
+}
+
+/// Takes the settings that ask for what every container gets: its image's current version and user, and its own network.
+fn take_container_defaults(job: &mut Value) {
+    flag(job, "/container/forcePullImage");
+    take_if_equal(job, "/container/type", "docker");
+    take_if_equal(job, "/container/type", "mesos");
+    take_if_equal(job, "/container/network", "bridge");
+
+    // Chronos lists this user for every job that names none.
+    take_if_equal(job, "/runAsUser", "root");
+}
+
+/// Returns the variables that Chronos sets and that have an equivalent, as templates.
+fn provided_variables(job: &Value, name: &str) -> [(&'static str, String); 5] {
+    const TASK_ID: &str = "${run.id}-${attempt}";
+    [
+        ("CHRONOS_JOB_NAME", literal(name)),
+        ("CHRONOS_JOB_OWNER", literal(job["owner"].as_str().unwrap_or_default())),
+        ("HOST", "${node.name}".to_owned()),
+        ("MESOS_TASK_ID", TASK_ID.to_owned()),
+        ("mesos_task_id", TASK_ID.to_owned()),
+    ]
+}
+
+/// Returns the shell command that does what the Mesos fetcher does for an item of `uris` or `fetch`.
+fn download(item: &Value) -> Option<String> {
+    const TARBALLS: [&str; 7] = [".tar", ".tar.bz2", ".tar.gz", ".tar.xz", ".tbz2", ".tgz", ".txz"];
+
+    let uri = item.as_str().or(item["uri"].as_str())?;
+    let name = item["output_file"].as_str().filter(|name| !name.is_empty()).unwrap_or(file_name(uri));
+    if !is_url(uri) || may_hold_credentials(uri) || name.is_empty() {
+        return None;
+    }
+
+    let path = shlex::try_quote(&format!("./{name}")).ok()?.into_owned();
+    let fetch = format!("curl -fsSL --create-dirs -o {path} {}", shlex::try_quote(uri).ok()?);
+    let extracts = boolean(&item["extract"]).unwrap_or(true);
+    let program = if boolean(&item["executable"]) == Some(true) {
+        "chmod +x"
+    } else if extracts && TARBALLS.iter().any(|suffix| name.ends_with(suffix)) {
+        "tar -xf"
+    } else if extracts && name.ends_with(".zip") {
+        "unzip -oq"
+    } else if extracts && name.ends_with(".gz") {
+        "gzip -dk"
+    } else {
+        return Some(fetch);
+    };
+    Some(format!("{fetch} && {program} {path}"))
+}
+
+fn is_url(text: &str) -> bool {
+    ["http://", "https://", "ftp://", "ftps://"].iter().any(|scheme| text.starts_with(scheme))
+}
+
+/// Converts a constraint, unless its regular expression is more than a list of names.
+fn constraint(parts: &Value) -> Option<Vec<String>> {
+    let attribute = if parts[0] == "hostname" { "name" } else { parts[0].as_str()? };
+    let value = scalar(&parts[2])?;
+
+    // In a host name or an address, a dot is meant literally even if it is not escaped.
+    let unescaped = value.replace("\\.", ".");
+    let names: Vec<&str> =
+        unescaped.trim_start_matches(['^', '(']).trim_end_matches(['$', ')']).split('|').collect();
+    let is_word =
+        |word: &str| !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "_-".contains(c));
+    let is_list = names.iter().flat_map(|name| name.split('.')).all(is_word);
+
+    match parts[1].as_str()? {
+        "EQUALS" => Some(vec![format!("{attribute} == {value}")]),
+        "LIKE" if is_list => Some(vec![format!("{attribute} in ({})", names.join(", "))]),
+        "UNLIKE" if is_list => Some(names.iter().map(|name| format!("{attribute} != {name}")).collect()),
+        _ => None,
+    }
+}

@@ -1,0 +1,176 @@
+//! Finds the files and services of its host that a command uses, and that a default sandbox hides.
+//!
+//! Such a command does not always fail: `tar cf - /var/log | gzip` succeeds with an empty archive.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use super::draft::{USER, Unsupported};
+use super::shell::{Command, Script, file_name};
+
+/// The host's directories that the shim mounts in every sandbox, read-only.
+const SYSTEM_DIRS: [&str; 9] =
+    ["/usr", "/etc", "/opt", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"];
+/// Paths that work in a sandbox as they do on the host.
+#[rustfmt::skip]
+const SPECIAL_FILES: [&str; 14] = [
+    "/dev/fd", "/dev/null", "/dev/random", "/dev/stderr", "/dev/stdin", "/dev/stdout", "/dev/tcp", "/dev/urandom",
+    "/dev/zero", "/proc/cpuinfo", "/proc/loadavg", "/proc/meminfo", "/proc/self", "/proc/uptime",
+];
+/// Programs whose arguments are never paths.
+const TEXT_PROGRAMS: [&str; 6] = ["date", "echo", "expr", "logger", "printf", "tr"];
+/// Programs that change the files that they are given.
+const WRITERS: [&str; 6] = ["mkdir", "mv", "rm", "rmdir", "tee", "touch"];
+/// Programs that connect to a server on the same host by default.
+const LOCAL_CLIENTS: [&str; 8] =
+    ["mariadb-dump", "mongodump", "mysql", "mysqldump", "pg_dump", "pg_dumpall", "psql", "redis-cli"];
+/// Programs that act on the host's daemons or processes.
+const HOST_TOOLS: [&str; 7] = ["docker", "journalctl", "killall", "pgrep", "pkill", "service", "systemctl"];
+
+const PATHS: &str = "a task sees only the host's system directories, read-only, unless the node's policy has the \
+    path in `host_paths` or `writable_paths`";
+const LOCALHOST: &str = "a task has its own localhost, so use the host's address or set `network: host`";
+const PROCESSES: &str = "a task cannot reach the host's daemons and processes";
+
+/// Reports what a command that ran directly on a host would miss. All paths and `localhost` are in one item.
+pub(super) fn dependencies(script: &Script, env: &BTreeMap<&str, &str>) -> Vec<Unsupported> {
+    let mut found = Vec::from_iter(report(hidden_paths(script, env), uses_localhost(script, env)));
+
+    for command in &script.commands {
+        if HOST_TOOLS.contains(&command.program()) {
+            found.push(Unsupported::new(command.program(), PROCESSES));
+        }
+        let words = command.argv().iter().map(|word| file_name(word));
+        let switches = words.filter(|word| ["su", "sudo", "runuser"].contains(word));
+        found.extend(switches.map(|program| Unsupported::new(program, USER)));
+    }
+    found
+}
+
+/// Reports the use of `localhost` by a container that shared the host's network, but not its files.
+pub(super) fn network_dependency(script: &Script, env: &BTreeMap<&str, &str>) -> Option<Unsupported> {
+    report(BTreeSet::new(), uses_localhost(script, env))
+}
+
+fn report(paths: BTreeSet<&str>, has_localhost: bool) -> Option<Unsupported> {
+    let reason = match (paths.is_empty(), has_localhost) {
+        (true, false) => return None,
+        (true, true) => LOCALHOST.to_owned(),
+        (false, false) => PATHS.to_owned(),
+        (false, true) => format!("{PATHS}; {LOCALHOST}"),
+    };
+
+    // The scan has reduced each expansion to `$`.
+    let mut names: Vec<String> = paths.into_iter().map(|path| path.replace('$', "*")).collect();
+    if has_localhost {
+        names.push("localhost".to_owned());
+    }
+    Some(Unsupported::new(format!("the host's {}", names.join(", ")), reason))
+}
+
+fn hidden_paths<'a>(script: &'a Script, env: &BTreeMap<&str, &'a str>) -> BTreeSet<&'a str> {
+    let is_under = |path: &str, dirs: &[&str]| {
+        !path.contains("/..") && dirs.iter().any(|dir| Path::new(path).starts_with(dir))
+    };
+
+    let mentioned = script.commands.iter().flat_map(possible_paths).chain(env.values().copied());
+    let mut paths: BTreeSet<&str> = mentioned.flat_map(absolute_paths).collect();
+    paths.retain(|path| !is_under(path, &SYSTEM_DIRS));
+
+    for command in &script.commands {
+        let operands = if WRITERS.contains(&command.program()) { &command.argv()[1..] } else { &[] };
+        paths.extend(command.outputs.iter().chain(operands).flat_map(|word| absolute_paths(word)));
+    }
+
+    paths.retain(|path| !is_under(path, &SPECIAL_FILES));
+    paths
+}
+
+/// Returns the words of a command that may name files on its host.
+fn possible_paths(command: &Command) -> Vec<&str> {
+    let program = command.program();
+    let arguments = command.argv().get(1..).unwrap_or_default();
+    let leading = &command.words[..command.words.len() - arguments.len()];
+    let mut words: Vec<&str> = leading.iter().chain(&command.inputs).map(String::as_str).collect();
+    if TEXT_PROGRAMS.contains(&program) {
+        return words;
+    }
+
+    let inner_script = command.inner_script();
+    let mut expects_pattern = ["awk", "egrep", "grep", "sed"].contains(&program);
+    let mut previous = "";
+    for word in arguments.iter().map(String::as_str) {
+        let is_first_operand = expects_pattern && !word.starts_with('-');
+        let is_pattern = is_first_operand && previous != "-f";
+        let is_remote = program == "ssh" && !["-F", "-i"].contains(&previous);
+        let is_bare_slash = word == "/" && ["cd", "cut"].contains(&program);
+        if !(is_pattern || is_remote || is_bare_slash || inner_script == Some(word)) {
+            words.push(word);
+        }
+        expects_pattern &= !is_first_operand;
+        previous = word;
+    }
+    words
+}
+
+/// Returns the absolute paths in a word such as `/a`, `--out=/a`, `-o/a`, `/a:/b` or `open('/a')`.
+fn absolute_paths(word: &str) -> Vec<&str> {
+    if let Some((_, rest)) = word.split_once("://") {
+        return Vec::from_iter(rest.starts_with('/').then_some(rest));
+    }
+
+    // A short option needs more than a slash, which is a delimiter in `-d/`.
+    let has_short_option = word.starts_with('-') && word.len() > 3;
+    let value = if has_short_option { word.get(2..).unwrap_or(word) } else { word };
+    let parts = value.split(['=', '\'', '"', '@']).filter(|part| part.starts_with(['/', '$']));
+    parts.flat_map(|part| part.split(':')).filter(|path| path.starts_with('/')).collect()
+}
+
+fn uses_localhost(script: &Script, env: &BTreeMap<&str, &str>) -> bool {
+    let is_local = |text: &str| {
+        let mut names = text.split(|c: char| !c.is_alphanumeric() && c != '.');
+        // `hlocalhost` is what remains of `-hlocalhost`.
+        text.contains("[::1]")
+            || names.any(|name| ["localhost", "127.0.0.1"].contains(&name.trim_start_matches('h')))
+    };
+    if env.iter().any(|(name, value)| !["MAILTO", "MAILFROM"].contains(name) && is_local(value)) {
+        return true;
+    }
+
+    let has_host_variable = env.contains_key("PGHOST") || env.contains_key("MYSQL_HOST");
+    let names_server = |word: &str| {
+        word.starts_with("-h") || word == "$" || word.contains("://") || word.to_lowercase().contains("host")
+    };
+    let mut commands = script.commands.iter().filter(|command| !TEXT_PROGRAMS.contains(&command.program()));
+    commands.any(|command| {
+        let has_server = has_host_variable || command.words.iter().any(|word| names_server(word));
+        command.words.iter().any(|word| is_local(word))
+            || (LOCAL_CLIENTS.contains(&command.program()) && !has_server)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_what_the_sandbox_hides_in_one_item() {
+        for (text, expected) in [
+            ("tar cf - /var/log/apt | gzip > /data/logs.tgz", "/data/logs.tgz, /var/log/apt"),
+            ("A=/a x --out=/b -o/c @/d file:///e < /f", "/a, /b, /c, /d, /e, /f"),
+            ("sh -c '/srv/x /tmp/$(date)' && curl localhost:80/a", "/srv/x, /tmp/*, localhost"),
+            ("cat /opt/a /optional /etc/../root >> /opt/log", "/etc/../root, /opt/log, /optional"),
+            ("sed /old/d /var/a; df /", "/, /var/a"),
+            ("mysqldump shop | gzip", "localhost"),
+            ("curl http://127.0.0.1/cron", "localhost"),
+            ("cd / && /usr/bin/x /etc/x.conf > /dev/null 2>&1", ""),
+            ("echo /a localhost | cut -d/ -f2; ssh db ls /var; rsync db:/a web:/b", ""),
+            ("curl 'https://example.org/a?b=/c'; psql -h db", ""),
+        ] {
+            let found = dependencies(&Script::scan(text), &BTreeMap::new());
+            let lists: Vec<&str> =
+                found.iter().map(|item| item.what.trim_start_matches("the host's ")).collect();
+            assert_eq!(lists.join(" | "), expected, "{text}");
+        }
+    }
+}
