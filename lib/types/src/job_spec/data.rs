@@ -166,8 +166,7 @@ impl JobSpec {
 
     /// Returns whether the job can start without a request: by a schedule, upstream jobs, events or its data.
     pub fn has_triggers(&self) -> bool {
-        let follows_data = self.data.as_ref().is_some_and(|data| data.rebuilds || !data.inputs.is_empty());
-        self.schedule.is_some() || self.after.is_some() || self.events.is_some() || follows_data
+        !self.is_only_run_on_demand() || self.data.as_ref().is_some_and(|data| data.rebuilds)
     }
 
     /// Returns true if the job has no schedule, upstream jobs, events or inputs that could start a run.

@@ -45,7 +45,7 @@ pub(super) fn warnings(
 
     let path = if spec.schedule.is_some() { "schedule" } else { "name" };
     let loses_schedule = old.schedule.is_some() && spec.schedule.is_none();
-    for downstream in state.downstream_of(job).map(|downstream| state.job(downstream)) {
+    for downstream in state.triggered_by(job).map(|downstream| state.job(downstream)) {
         // A downstream job with a schedule has `join: window`, which reads this job's scheduled times.
         let needs_schedule = state.spec(downstream.spec).schedule.is_some();
         if spec.is_only_run_on_demand() || (loses_schedule && needs_schedule) {
@@ -74,7 +74,7 @@ fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> {
     while found.len() < VISITED_MAX
         && let Some(job) = pending.pop()
     {
-        pending.extend(state.downstream_of(job).filter(|downstream| found.insert(*downstream)));
+        pending.extend(state.triggered_by(job).filter(|downstream| found.insert(*downstream)));
     }
     found
 }

@@ -50,6 +50,8 @@ pub struct IdleJob {
 pub enum IdleReason {
     Stopped,
     Paused,
+    /// The job is a draft, so its triggers are inactive.
+    NotApplied,
     Stalled,
     Failing,
     /// The job's schedule was removed, and it has no other trigger.
@@ -58,7 +60,7 @@ pub enum IdleReason {
 }
 
 impl State {
-    /// Returns why a job has stopped running, or `None` if it is healthy, paused or stopped.
+    /// Returns why a job has stopped running, or `None` if it is healthy, paused, stopped or a draft.
     pub fn job_health(&self, job: JobHandle) -> Option<Health> {
         if !is_expected_to_run(self, job) {
             return None;
@@ -149,6 +151,9 @@ impl IdleJob {
         let problem = match self.reason {
             IdleReason::Stopped => format!("is stopped; run `berth job resume {name}`"),
             IdleReason::Paused => format!("is paused; run `berth job resume {name}`"),
+            IdleReason::NotApplied => {
+                "has inactive triggers; activate them with `berth job apply`".to_owned()
+            }
             IdleReason::Stalled => format!("is stalled; see `berth why {name}`"),
             IdleReason::Failing => format!("keeps failing; see `berth job show {name}`"),
             IdleReason::Unscheduled => "no longer has a schedule; restore it, or change `after`".to_owned(),
@@ -171,7 +176,7 @@ fn describe_unfinished(state: &State, run: &Run) -> String {
 
 pub(super) fn is_expected_to_run(state: &State, job: JobHandle) -> bool {
     let job = state.job(job);
-    job.enabled && job.pause.is_none()
+    job.enabled && job.pause.is_none() && !job.draft
 }
 
 pub(super) fn keeps_failing(state: &State, job: JobHandle) -> bool {
@@ -256,6 +261,8 @@ fn check_upstream(state: &State, upstream: JobHandle, downstream: JobHandle) -> 
         IdleReason::Stopped
     } else if job.pause.is_some() {
         IdleReason::Paused
+    } else if state.has_inactive_triggers(upstream) {
+        IdleReason::NotApplied
     } else if job.misses.as_ref().is_some_and(|misses| misses.stalled) {
         IdleReason::Stalled
     } else if keeps_failing(state, upstream) && needs_whole_runs {

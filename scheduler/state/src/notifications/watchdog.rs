@@ -150,7 +150,7 @@ pub(crate) fn observe_downstream(cx: &mut Change<'_>, handle: RunHandle) {
         return;
     }
 
-    let downstream_jobs: Vec<JobHandle> = cx.state.downstream_of(run.job).collect();
+    let downstream_jobs: Vec<JobHandle> = cx.state.triggered_by(run.job).collect();
     for job in downstream_jobs {
         // A job with a schedule or with unfinished runs has misses of its own.
         if spec_of(cx.state, job).schedule.is_some() || cx.state.index.active_runs_of(job).next().is_some() {
@@ -328,7 +328,11 @@ fn channels_to_notify(state: &State, job: JobHandle, cause: MissCause) -> Vec<St
         let trigger = match idle.reason {
             IdleReason::Stalled => NotificationTrigger::Late,
             IdleReason::Failing => NotificationTrigger::Failed,
-            IdleReason::Stopped | IdleReason::Paused | IdleReason::Unscheduled | IdleReason::Ended => {
+            IdleReason::Stopped
+            | IdleReason::Paused
+            | IdleReason::NotApplied
+            | IdleReason::Unscheduled
+            | IdleReason::Ended => {
                 return false;
             }
         };

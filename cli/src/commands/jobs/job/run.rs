@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use berth_client::api::wait_reason;
 use berth_client::{Client, Error, IdempotencyKey, Submit, Submitted};
-use berth_types::encoding::canonical::Digested;
-use berth_types::job_spec::{JobSpec, Overlap, TaskSpec};
+use berth_types::job_spec::{JobSpec, Overlap, Schedule, TaskSpec};
 use berth_types::name::NAME_MAX;
 use clap::{Args, ValueHint};
 use clap_complete::engine::ArgValueCandidates;

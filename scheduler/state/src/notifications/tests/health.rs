@@ -309,6 +309,18 @@ fn idle_upstream_job_blocks_all_jobs_after_it() {
 }
 
 #[test]
+fn draft_has_no_health_but_blocks_the_applied_jobs_after_it() {
+    let mut jobs = Jobs::new([]);
+    jobs.cluster.run(scheduled("a", 1, Overlap::Skip));
+    jobs.cluster.run(dependent("tried", &["a"], JoinPolicy::SameRun));
+    jobs.apply(dependent("applied", &["a"], JoinPolicy::SameRun));
+    assert_eq!([jobs.status("tried"), jobs.status("applied")], ["healthy", "blocked"]);
+
+    jobs.apply(scheduled("a", 1, Overlap::Skip));
+    assert_eq!(jobs.status("applied"), "healthy");
+}
+
+#[test]
 fn schedule_that_has_ended_is_shown_but_not_reported() {
     let mut spec = scheduled("a", 1, Overlap::Skip);
     spec.schedule.as_mut().unwrap().count = Some(1);

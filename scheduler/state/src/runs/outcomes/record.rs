@@ -97,7 +97,9 @@ pub(crate) fn record_skipped_outcome(
     let kind = outcome.kind;
     record_outcome(cx, job, logical_date, outcome);
     hooks::arm_missed_run_deadline(cx, job, logical_date, kind);
-    hooks::observe_skip(cx, job, reason);
+    if let OutcomeKind::Skipped(reason) = kind {
+        hooks::observe_skip(cx, job, reason);
+    }
     hooks::skip_downstream_jobs_later(cx, job, logical_date);
 }
 
