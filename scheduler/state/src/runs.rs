@@ -63,8 +63,8 @@ pub(crate) use self::job::{continue_stopping, disable_job, register_and_start, s
 pub(crate) use self::outcomes::join::{Joined, join_by_date};
 pub(crate) use self::outcomes::record::{record_skip, record_skipped_outcome};
 pub(crate) use self::outcomes::{
-    DateStatus, Timezone, are_tasks_done, deciding_step, descendants, has_task_succeeded, is_ad_hoc,
-    is_variant, outcome_for, required_tasks, status_of, timezone_of,
+    DateStatus, Timezone, are_tasks_done, date_sources, deciding_step, descendants, has_task_succeeded,
+    is_ad_hoc, is_variant, outcome_for, required_tasks, status_of, timezone_of,
 };
 pub(crate) use self::records::{
     assume_succeeded, clear_alerts, discard_attempt, forget_crashes, mark_outdated, mark_released,

@@ -8,7 +8,7 @@ use berth_proto::v1::{BackfillMode, BackfillRequest, ErrorCode};
 use berth_state::State;
 use berth_state::apply::backfill::LOGICAL_DATES_MAX;
 use berth_state::outcomes::DateStatus;
-use berth_state::timetable::Timetable;
+use berth_state::timetable::{Error, Timetable};
 use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, RequestId};
 use berth_types::job_spec::UpstreamResult;
@@ -34,15 +34,24 @@ pub(super) struct Selection {
     pub(super) dates: Vec<Timestamp>,
     /// The number of dates that were left out although their run failed.
     failed: u32,
+    /// The number of dates that were left out because their day has succeeded under former triggers.
+    moved: u32,
 }
 
 impl Selection {
     /// Points out the dates in the range that will still have no successful run after the backfill. The CLI
     /// recognizes this note by its first words, to keep it while it waits for the batch.
     pub(super) fn note(&self) -> Option<String> {
-        let dates = pluralize(self.failed, "date");
-        (self.failed > 0)
-            .then(|| format!("not included: {dates} whose run failed; use mode `failed` to retry"))
+        let mut lines = Vec::new();
+        for (count, reason) in [
+            (self.failed, "whose run failed; use mode `failed` to retry"),
+            (self.moved, "whose day succeeded before the job's triggers changed; use mode `all` to repeat"),
+        ] {
+            if count > 0 {
+                lines.push(format!("not included: {} {reason}", pluralize(count, "date")));
+            }
+        }
+        (!lines.is_empty()).then(|| lines.join("\n"))
     }
 }
 
@@ -66,7 +75,8 @@ pub(super) fn select(
         ));
     }
 
-    let candidates = dates_in_range(state, job, &timetable, from..=until.min(state.time()))?;
+    let range = from..=until.min(state.time());
+    let candidates = dates_in_range(state, job, &timetable, range.clone())?;
     let mode = request.mode();
     let evicted_until = state.job(job).evicted_until;
     if mode != BackfillMode::All && candidates.first().is_some_and(|first| Some(*first) <= evicted_until) {
@@ -74,11 +84,22 @@ pub(super) fn select(
             choose a later start time, or use mode `all`";
         return Err(invalid("from", message));
     }
+
+    let finished_days = timetable
+        .days_of_former_triggers(&mut ScheduleCache::default(), &range, format_date)
+        .map_err(cannot_backfill)?;
+    let has_moved = |date: Timestamp| {
+        let position = finished_days.partition_point(|day| *day.end() < date);
+        finished_days.get(position).is_some_and(|day| day.contains(&date))
+            && state.tables().outcomes().get(&(job, date)).is_none()
+    };
+
     let mut selection = Selection::default();
     for date in candidates {
         match (mode, state.date_status(job, date)) {
             (BackfillMode::All, _) => selection.dates.push(date),
             _ if state.is_backfilled(job, date, request.no_downstream) => {}
+            _ if has_moved(date) => selection.moved += 1,
             (_, DateStatus::Unfinished(_)) => {}
             (_, DateStatus::Missing | DateStatus::Succeeded)
             | (BackfillMode::Failed, DateStatus::Failed(_)) => {
@@ -123,7 +144,7 @@ fn dates_in_range(
 
     let times = timetable
         .requested_times(&mut ScheduleCache::default(), range.clone(), SCANNED_MAX + 1)
-        .map_err(|error| error_status(ErrorCode::Invalid, format!("cannot backfill the job: {error}")))?;
+        .map_err(cannot_backfill)?;
     if times.len() > SCANNED_MAX {
         return Err(too_many_dates());
     }
@@ -135,6 +156,10 @@ fn dates_in_range(
     Ok(dates)
 }
 
+fn cannot_backfill(error: Error) -> Status {
+    error_status(ErrorCode::Invalid, format!("cannot backfill the job: {error}"))
+}
+
 /// The error for a range that exceeds either `LOGICAL_DATES_MAX` or `SCANNED_MAX`.
 fn too_many_dates() -> Status {
     let message = "a backfill can run at most 10,000 dates and examine at most 100,000 scheduled times; \
@@ -144,15 +169,17 @@ fn too_many_dates() -> Status {
 
 #[cfg(test)]
 mod tests {
-    use berth_state::testing::{Cluster, submit};
+    use berth_state::testing::{Cluster, every, submit};
     use berth_types::fixtures::{test_job, test_task, timestamp};
-    use berth_types::job_spec::{JobSpec, Overlap, Pattern, Recurrence, Schedule};
+    use berth_types::job_spec::{JobSpec, Overlap, Pattern, Recurrence, Schedule, UpstreamJobs};
+    use berth_types::reason::EndReason;
+    use berth_types::time::Millis;
 
     use super::*;
 
     #[test]
     fn note_starts_with_the_words_that_the_cli_recognizes() {
-        let note = Selection { dates: Vec::new(), failed: 2 }.note().unwrap();
+        let note = Selection { dates: Vec::new(), failed: 2, moved: 0 }.note().unwrap();
         assert!(note.starts_with("not included: 2 dates"), "{note}");
     }
 
@@ -162,6 +189,46 @@ mod tests {
         let status = too_many_dates();
         let text = status.message();
         assert!(text.contains("10,000 dates") && text.contains("100,000 scheduled times"), "{text}");
+    }
+
+    #[test]
+    fn other_triggers_make_no_finished_day_missing() {
+        const HOUR: u64 = 3_600_000;
+        let job = |name: &str| test_job(name, vec![test_task("t", &[])]);
+        let scheduled = |name: &str, hours: u64| JobSpec {
+            schedule: every(Millis(hours * HOUR), Overlap::Skip),
+            ..job(name)
+        };
+        let after = |name: &str, upstream: &str| JobSpec {
+            after: Some(UpstreamJobs::from_entries([upstream])),
+            ..job(name)
+        };
+
+        for edit in [after("report", "daily"), scheduled("report", 24), after("load", "daily")] {
+            let mut cluster = Cluster::new();
+            cluster.now = Timestamp(30 * HOUR);
+            let specs = [scheduled("daily", 24), scheduled("load", 7), after("report", "load")];
+            let [_, load, report] = specs.map(|spec| match cluster.execute(submit(spec, None)) {
+                Reply::Submitted { job, .. } => job,
+                other => panic!("{other:?}"),
+            });
+            cluster.fire_all();
+
+            cluster.now = Timestamp(35 * HOUR);
+            let node = cluster.node("n1");
+            cluster.fire_all();
+            for job in [load, report] {
+                let run = cluster.state.index().running_runs_of(job).next().unwrap();
+                let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+                cluster.end(attempt, EndReason::Succeeded);
+            }
+
+            cluster.now = Timestamp(50 * HOUR);
+            cluster.execute(submit(edit, None));
+            let request = BackfillRequest { from: "1d".into(), ..BackfillRequest::default() };
+            let selection = select(&cluster.state, report, &request, cluster.now).unwrap();
+            assert_eq!((selection.dates, selection.moved), (vec![Timestamp(48 * HOUR)], 1));
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{Calendar, Recurrence, ScheduleOwner};
+use berth_types::model::{Outcome, OutcomeKind, RootCause};
 use berth_types::time::date_math::DateExpression;
 use berth_types::time::{DayOrTime, Millis, RequestedDate, Timestamp};
 
@@ -147,6 +148,42 @@ impl<'a> Timetable<'a> {
         if calendar.is_exhausted() { Err(Error::Unevaluable) } else { Ok(times) }
     }
 
+    /// Returns the days around a range on which the job has succeeded for a scheduled time that it no longer has, oldest
+    /// first. That happens when `after` changes, here or upstream, because only a job's own past schedules are retained.
+    ///
+    /// # Errors
+    /// Fails if the schedules take too long to evaluate.
+    pub fn days_of_former_triggers(
+        &self,
+        calendar: &mut dyn Calendar,
+        range: &RangeInclusive<Timestamp>,
+        format_date: DateFormatter,
+    ) -> Result<Vec<RangeInclusive<Timestamp>>, Error> {
+        let mut days: Vec<RangeInclusive<Timestamp>> = Vec::new();
+        if range.is_empty() || runs::date_sources(self.state, self.job).is_empty() {
+            return Ok(days);
+        }
+
+        let margin = Millis(DAY_MS + HOUR_MS);
+        let keys = (self.job, *range.start() - margin)..=(self.job, *range.end() + margin);
+        let mut calendar = LimitedCalendar::new(calendar, REQUEST_EVALUATIONS_MAX);
+        for (&(_, date), outcome) in self.state.tables().outcomes().range(keys) {
+            if days.last().is_some_and(|day| day.contains(&date))
+                || !is_scheduled_success(self.state, outcome)
+            {
+                continue;
+            }
+
+            if self.times(&mut calendar, date..=date, 1).is_empty() {
+                days.push(self.span(DayOrTime::Day(self.day_of(date, format_date)), format_date));
+            }
+            if calendar.is_exhausted() {
+                return Err(Error::Unevaluable);
+            }
+        }
+        Ok(days)
+    }
+
     /// Returns the instants that a date covers: a whole day in the job's time zone, or a single one.
     pub fn requested_span(
         &self,
@@ -158,9 +195,7 @@ impl<'a> Timetable<'a> {
             RequestedDate::Absolute(date) => date,
             RequestedDate::LocalTime(local) => DayOrTime::Time(self.instant_of(local, format_date)),
             RequestedDate::DaysAgo(days) => {
-                let local = wall_clock(&self.zone_at(now), now, format_date).unwrap_or(now);
-                let day = (local.0 / DAY_MS).saturating_sub(days.into());
-                DayOrTime::Day(Timestamp(day * DAY_MS))
+                DayOrTime::Day(self.day_of(now, format_date) - Millis(u64::from(days) * DAY_MS))
             }
         };
         self.span(date, format_date)
@@ -234,6 +269,12 @@ impl<'a> Timetable<'a> {
         None
     }
 
+    /// Returns the job's day at `time`, as the start of that day in UTC.
+    fn day_of(&self, time: Timestamp, format_date: DateFormatter) -> Timestamp {
+        let local = wall_clock(&self.zone_at(time), time, format_date).unwrap_or(time);
+        Timestamp(local.0 / DAY_MS * DAY_MS)
+    }
+
     /// Returns the time zone that a run for this time gets. It is empty for UTC.
     fn zone_at(&self, time: Timestamp) -> String {
         let zone = runs::timezone_of(self.state, self.job, time, Timezone::OfSource, &mut 0);
@@ -299,6 +340,20 @@ impl<'a> Source<'a> {
         }
         None
     }
+}
+
+/// Returns true for a success whose date came from a schedule. That is assumed once the run's summary has expired.
+fn is_scheduled_success(state: &State, outcome: &Outcome) -> bool {
+    let OutcomeKind::Run(id) = outcome.kind else { return false };
+    if !outcome.succeeded || outcome.ad_hoc {
+        return false;
+    }
+
+    let root = match state.run_with_id(id) {
+        Some(run) => Some(state.run(run).cause.root()),
+        None => state.tables().summaries().get(&id).map(|summary| summary.cause.root()),
+    };
+    matches!(root, None | Some(RootCause::Schedule | RootCause::Backfill))
 }
 
 /// Returns what a wall clock in a zone shows at `time`, as if that were in UTC.
