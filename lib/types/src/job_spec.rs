@@ -39,6 +39,7 @@ pub use berth_transfer_spec::connection::fields::IN_ENVIRONMENT as CONNECTION_FI
 pub use builtin::{CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, OPTIONS_MAX, Transfer, Wait};
 pub use control::{
     Approval, ApprovalTimeout, AwaitedRun, CALLED_BY_PATH, CONTROL_ARRAY_MAX, ChildJob, Control,
+    JOINED_BY_PATH,
 };
 pub use data::{
     BACK_MAX, DATA_ITEMS_MAX, Data, EVENTS_PARAM, Events, Input, Output, POLLER_SUFFIXES, Queue, Uri,

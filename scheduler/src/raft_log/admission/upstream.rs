@@ -7,7 +7,7 @@ use berth_proto::v1::{FieldViolation, Severity};
 use berth_state::State;
 use berth_types::code::Code;
 use berth_types::id::{JobHandle, TenantHandle};
-use berth_types::job_spec::{JobSpec, UpstreamJobs};
+use berth_types::job_spec::{JOINED_BY_PATH, JobSpec, UpstreamJobs};
 use berth_types::time::{Millis, Timestamp};
 
 use super::violation;
@@ -61,7 +61,11 @@ pub(super) fn warnings(
         let name = &state.job(downstream).name;
         if let Some(conflict) = graph.find_conflict(name) {
             let help = format!("unless the other schedules change as well, set `join: latest` in `{name}`");
-            warn(path, format!("{conflict}, so job `{name}` would never start"), &help);
+            warn(
+                &format!("{JOINED_BY_PATH}{name}"),
+                format!("{conflict}, so job `{name}` would never start"),
+                &help,
+            );
         }
     }
     warnings

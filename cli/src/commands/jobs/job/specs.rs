@@ -80,12 +80,17 @@ fn without_batch_dependencies(spec: &JobSpec, batch: &JobNames) -> Option<JobSpe
     })
 }
 
-/// Removes the objections of calling jobs that `batch` replaces. Returns true if there were any.
-fn drop_batch_callers(validation: &mut Validation, spec: &JobSpec, batch: &JobNames) -> bool {
+/// Removes the violations whose path is `prefix` and the name of a job in `batch`. Returns true if there were any.
+pub(super) fn drop_batch_violations(
+    validation: &mut Validation,
+    prefix: &str,
+    spec: &JobSpec,
+    batch: &JobNames,
+) -> bool {
     let before = validation.violations.len();
     validation.violations.retain(|violation| {
-        let caller = violation.path.strip_prefix(CALLED_BY_PATH);
-        !caller.is_some_and(|caller| batch.contains(&(spec.tenant.clone(), caller.to_owned())))
+        let job = violation.path.strip_prefix(prefix);
+        !job.is_some_and(|job| batch.contains(&(spec.tenant.clone(), job.to_owned())))
     });
     validation.violations.len() < before
 }
@@ -147,8 +152,9 @@ impl Batch {
         let mut last = Vec::new();
         for spec in specs {
             let mut checked = spec.check(client, &batch).await;
-            let waits =
-                checked.as_mut().is_ok_and(|found| drop_batch_callers(found, &spec.parsed.job, &batch));
+            let waits = checked
+                .as_mut()
+                .is_ok_and(|found| drop_batch_violations(found, CALLED_BY_PATH, &spec.parsed.job, &batch));
             match checked {
                 Ok(validation) if validation.violations.iter().all(|violation| violation.warning) => {
                     if waits { &mut last } else { &mut results }.push((spec, validation));
