@@ -2,7 +2,7 @@
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{CONDITIONS_MAX, Condition, ConditionKind, Remote, Sql, Transfer, Wait};
-use berth_types::time::Millis;
+use berth_types::time::{Millis, RequestedDate};
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::quote;
@@ -47,6 +47,12 @@ impl Shape for ConditionShape {
             let error = reader.invalid_value(node.span, "a duration is not a condition");
             return reader.reject(
                 error.help("to pause, use a task with `delay: 20s`; for a file, use `{ exists: PATH }`"),
+            );
+        }
+        if node.scalar().is_some_and(|scalar| RequestedDate::parse(&scalar.text).is_some()) {
+            let error = reader.invalid_value(node.span, "a time is not a condition");
+            return reader.reject(
+                error.help("to start at a time, use `schedule.at`; for a file, use `{ exists: PATH }`"),
             );
         }
         if !matches!(node.value, tree::Value::Map(_)) {
