@@ -25,6 +25,7 @@ use berth_types::model::transition::Phased;
 use berth_types::model::{
     BlockedOn, Run, RunRetries, RunState, RunWait, Step, StepState, StepTimes, TaskState, Timer,
 };
+use berth_types::reason::EndReason;
 
 use self::plan::{DirAction, Plan, StepAction};
 use super::admission::admit::{admit, start_run};
