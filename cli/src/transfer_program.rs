@@ -6,7 +6,7 @@ use std::process::{Command, ExitStatus, Stdio};
 
 use berth_durable::write_private_file;
 use berth_transfer_spec::Store;
-use berth_types::assignment::format_setting;
+use berth_transfer_spec::document::{Document, Mode, Transfer};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -51,9 +51,9 @@ pub(crate) fn map_exit_status(status: ExitStatus) -> Result<Exit, Failure> {
 
 /// Creates a private temporary directory with the transfer spec and the connections that `locations` refer
 /// to.
-pub(crate) fn create_spec_dir(transfer_spec: &str, locations: &[&str]) -> Result<TempDir, Failure> {
+pub(crate) fn create_spec_dir(transfer: Transfer, locations: &[&str]) -> Result<TempDir, Failure> {
     let dir = tempfile::Builder::new().prefix("berth-cp-").tempdir()?;
-    write_private_file(&dir.path().join("order"), transfer_spec.as_bytes())?;
+    write_private_file(&dir.path().join(Document::FILE), Document::Transfer(transfer).to_json().as_bytes())?;
     link_connections(locations, dir.path())?;
     Ok(dir)
 }
@@ -68,13 +68,13 @@ pub(crate) fn transfer_command(dir: &TempDir) -> Result<Command, Failure> {
     Ok(command)
 }
 
-/// Lists a location, as one JSON object per item. `mode` is `list` for files, or `generations`.
-pub(crate) fn list(location: &str, mode: &str) -> Result<Vec<Value>, Failure> {
+/// Lists a location, as one JSON object per item. `mode` selects files or backup generations.
+pub(crate) fn list(location: &str, mode: Mode) -> Result<Vec<Value>, Failure> {
     // A missing program is reported first, because creating a missing connection would not help.
     require()?;
-    let transfer_spec =
-        format_setting("from", location) + &format_setting("to", "") + &format_setting("only", mode);
-    let dir = create_spec_dir(&transfer_spec, &[location])?;
+    let mut transfer = Transfer::new(location, "");
+    transfer.attempt.mode = mode;
+    let dir = create_spec_dir(transfer, &[location])?;
     let output = transfer_command(&dir)?.env_remove("BERTH_SOCK").stderr(Stdio::inherit()).output()?;
     map_exit_status(output.status)?;
     let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();

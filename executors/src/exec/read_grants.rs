@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use berth_shim::record::SandboxSpec;
+use berth_transfer_spec::document::Document;
 use berth_types::assignment::{FileSource, TRANSFER_DIR};
 
 use crate::executor::{Launch, Program};
@@ -20,21 +21,25 @@ const READ_ANY_FILE: u8 = 2;
 
 /// Returns the paths granted to a transfer's tenant, if its source is in one of them.
 pub(super) fn granted_paths<'a>(policy: &'a Policy, launch: &Launch) -> Option<Vec<&'a Path>> {
-    let source = Path::new(source(launch)?);
     let grants =
         policy.read_grants.iter().filter(|grant| grant.tenants.includes(&launch.params.labels.tenant));
     let paths: Vec<&Path> = grants.map(|grant| grant.path.as_path()).collect();
+    if paths.is_empty() {
+        return None;
+    }
+
+    let source = source(launch)?;
     paths.iter().any(|path| source.starts_with(path)).then_some(paths)
 }
 
 /// Returns the `from` location of a transfer.
-fn source(launch: &Launch) -> Option<&str> {
+fn source(launch: &Launch) -> Option<PathBuf> {
     let is_transfer = launch.params.program == Program::Transfer;
-    let spec_file = format!("{TRANSFER_DIR}/order");
+    let spec_file = format!("{TRANSFER_DIR}/{}", Document::FILE);
     let file = launch.params.files.iter().find(|file| is_transfer && file.path == spec_file)?;
     let FileSource::Text(spec) = &file.source else { return None };
-    let from = spec.lines().next()?.strip_prefix("from ")?;
-    Some(from.strip_prefix("file://").unwrap_or(from))
+    let Ok(Document::Transfer(transfer)) = Document::from_json(spec) else { return None };
+    Some(PathBuf::from(transfer.from.strip_prefix("file://").unwrap_or(&transfer.from)))
 }
 
 /// Restricts a transfer's sandbox to the granted `paths` and its `binaries`, and lets it read all files there.

@@ -13,13 +13,14 @@ use berth_transfer::copy::{Plan, Summary};
 use berth_transfer::error::{Error, Kind};
 use berth_transfer::modes::backup::{Generation, Trailer};
 use berth_transfer::modes::{Outcome, run};
-use berth_transfer::remote_job::{Finished, REMOTE_DIR, RemoteJob};
+use berth_transfer::remote_job::{Finished, RemoteJob};
 use berth_transfer::report::Totals;
-use berth_transfer::spec::TransferSpec;
-use berth_transfer::sql::{Applied, SQL_FILE, Script};
+use berth_transfer::spec::{TransferSpec, read_document};
+use berth_transfer::sql::{Applied, Script};
 use berth_transfer::store::{Entries, Entry};
 use berth_transfer::task::{self, progress, shutdown};
-use berth_transfer::wait::{WAIT_FILE, Wait};
+use berth_transfer::wait::Wait;
+use berth_transfer_spec::document::{self, Document};
 use serde_json::json;
 
 /// Environment variable that names the task's output file.
@@ -89,15 +90,12 @@ fn main() -> ExitCode {
         });
         DirGuard(dir)
     });
-    let result = if dir.join(WAIT_FILE).exists() {
-        wait(dir)
-    } else if dir.join(SQL_FILE).exists() {
-        run_sql(dir)
-    } else if dir.join(REMOTE_DIR).exists() {
-        run_remote_job(dir)
-    } else {
-        copy(dir)
-    };
+    let result = read_document(dir).and_then(|document| match document {
+        Document::Transfer(task) => copy(task, dir),
+        Document::Wait(task) => wait(task, dir),
+        Document::Sql(task) => run_sql(task, dir),
+        Document::Remote(task) => run_remote_job(task, dir),
+    });
     let (code, final_status, hint) = match result {
         Ok(final_status) => (ExitCode::SUCCESS, final_status, ""),
         Err(error) => {
@@ -130,10 +128,10 @@ fn fetch_token() -> ExitCode {
     }
 }
 
-/// Waits until the conditions specified in `dir` are met. Like the other modes, returns a one-line summary
+/// Waits until the conditions are met. Like the other modes, returns a one-line summary
 /// for the user.
-fn wait(dir: &Path) -> Result<String, Error> {
-    let mut wait = Wait::read(dir)?;
+fn wait(task: document::Wait, dir: &Path) -> Result<String, Error> {
+    let mut wait = Wait::new(task)?;
     let missing = wait.run(dir, progress::note)?;
     if !wait.outputs().is_empty() {
         write_outputs(wait.outputs());
@@ -144,16 +142,16 @@ fn wait(dir: &Path) -> Result<String, Error> {
     })
 }
 
-fn run_sql(dir: &Path) -> Result<String, Error> {
-    let Applied { summary, outputs } = Script::read(dir)?.run(dir, log)?;
+fn run_sql(task: document::Sql, dir: &Path) -> Result<String, Error> {
+    let Applied { summary, outputs } = Script::new(task).run(dir, log)?;
     log(&summary);
     write_outputs(&outputs);
     Ok(summary)
 }
 
 /// Runs a remote job and waits for it.
-fn run_remote_job(dir: &Path) -> Result<String, Error> {
-    let Finished { id, state } = RemoteJob::read(&dir.join(REMOTE_DIR))?.run()?;
+fn run_remote_job(task: document::Remote, dir: &Path) -> Result<String, Error> {
+    let Finished { id, state } = RemoteJob::new(task, dir)?.run()?;
     let result = format!("job {id} finished: {state}");
     log(&result);
     // A line break in the service's response would add further outputs.
@@ -163,8 +161,8 @@ fn run_remote_job(dir: &Path) -> Result<String, Error> {
 }
 
 /// Runs a transfer and reports the result.
-fn copy(dir: &Path) -> Result<String, Error> {
-    let spec = TransferSpec::read(dir)?;
+fn copy(task: document::Transfer, dir: &Path) -> Result<String, Error> {
+    let spec = TransferSpec::new(task, dir)?;
     let outcome = run(&spec);
     let totals = spec.report.totals();
     publish_warnings(&totals);

@@ -18,16 +18,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use berth_transfer_spec::RemoteJobState;
+use berth_transfer_spec::document::Remote;
 
 use self::generic::Generic;
 use self::livy::Livy;
-use self::settings::Settings;
+use self::settings::{Service, Settings};
 use self::yarn::Yarn;
 use crate::error::{Error, Kind};
 use crate::task::{progress, shutdown};
 
-/// Name of the directory that contains the settings.
-pub const REMOTE_DIR: &str = "remote";
 /// Maximum time that a service may be unavailable before the attempt fails. The next attempt resumes.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 /// Number of lookups, one poll interval apart, that must all miss before a job counts as absent. A service
@@ -103,21 +102,20 @@ impl std::fmt::Debug for RemoteJob {
 }
 
 impl RemoteJob {
-    /// Reads the settings that the agent wrote to `dir`.
-    pub fn read(dir: &Path) -> Result<RemoteJob, Error> {
-        let settings = Settings::read(dir)?;
-        let api: Box<dyn Api> = match settings.get("kind").unwrap_or("http") {
-            "http" => Box::new(Generic::new(&settings)?),
-            "livy" => Box::new(Livy::new(&settings)?),
-            "yarn" => Box::new(Yarn::new(&settings)?),
-            other => return Err(Error::invalid(format!("`{other}` is not a kind of remote job"))),
+    /// Prepares a job whose secrets are in `dir`.
+    pub fn new(remote: Remote, dir: &Path) -> Result<RemoteJob, Error> {
+        let settings = Settings::new(remote, dir)?;
+        let api: Box<dyn Api> = match settings.options.kind {
+            Service::Http => Box::new(Generic::new(&settings)?),
+            Service::Livy => Box::new(Livy::new(&settings)?),
+            Service::Yarn => Box::new(Yarn::new(&settings)?),
         };
         Ok(RemoteJob {
             api,
-            key: settings.key()?.to_owned(),
-            is_submitted: settings.get("submitted").is_some(),
-            is_inherited: settings.get("inherited").is_some(),
-            poll_interval: settings.poll_interval()?,
+            key: settings.key().to_owned(),
+            is_submitted: settings.attempt.submitted,
+            is_inherited: settings.attempt.inherited,
+            poll_interval: settings.poll_interval(),
         })
     }
 

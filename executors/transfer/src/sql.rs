@@ -1,32 +1,21 @@
 //! Runs the statements of an `sql` task (ADR 97).
 //!
-//! ```text
-//! connection crm
-//! transaction true
-//! rerun 1                             only after `berth run retry --from`; part of the receipt's key
-//! statement                           followed by its text, with a value in place of each parameter
-//! text DELETE FROM orders WHERE day <
-//! value 2026-12-22
-//! ```
-//!
 //! A transaction starts by inserting a receipt with the task's key. An attempt that finds the receipt knows that an
 //! earlier one has committed, and returns that attempt's outputs.
 
-use std::fs;
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
 pub(crate) use berth_connector::Executed;
+use berth_transfer_spec::document::{Piece, Sql};
 
 use crate::error::{Error, Kind};
-use crate::spec::{Connection, SpecLine};
+use crate::spec::Connection;
 use crate::store::{connector, mysql, postgres};
 use crate::task::{self, progress, shutdown};
 
-/// Name of the file that holds the statements.
-pub const SQL_FILE: &str = "sql";
 /// The table of receipts, in the connection's default schema.
 pub(crate) const RECEIPTS_TABLE: &str = "berth_sql_receipts";
 /// The servers' limit on a task's outputs.
@@ -64,15 +53,9 @@ pub(crate) enum Receipt {
     Found(String),
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Statement {
     pieces: Vec<Piece>,
-}
-
-#[derive(Debug)]
-enum Piece {
-    Text(String),
-    Value(String),
 }
 
 impl Statement {
@@ -130,7 +113,7 @@ pub struct Applied {
 }
 
 /// The statements of a task.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Script {
     connection: String,
     transaction: bool,
@@ -140,26 +123,10 @@ pub struct Script {
 }
 
 impl Script {
-    /// Reads the statements that the agent wrote to `dir`.
-    ///
-    /// # Errors
-    /// Returns an error if the file cannot be read, or uses a setting that this release does not support.
-    pub fn read(dir: &Path) -> Result<Script, Error> {
-        let text = fs::read_to_string(dir.join(SQL_FILE));
-        let text = text.map_err(|error| Error::from_disk("read the statements", &error))?;
-        let mut script = Script::default();
-        for line in SpecLine::all(&text) {
-            match (line.name, script.statements.last_mut()) {
-                ("connection", _) => script.connection = line.value,
-                ("transaction", _) => script.transaction = line.value == "true",
-                ("rerun", _) => script.rerun = line.number()?,
-                ("statement", _) => script.statements.push(Statement::default()),
-                ("text", Some(last)) => last.pieces.push(Piece::Text(line.value)),
-                ("value", Some(last)) => last.pieces.push(Piece::Value(line.value)),
-                _ => return Err(line.unknown()),
-            }
-        }
-        Ok(script)
+    pub fn new(sql: Sql) -> Script {
+        let Sql { connection, statements, transaction, attempt } = sql;
+        let statements = statements.into_iter().map(|pieces| Statement { pieces }).collect();
+        Script { connection, transaction, rerun: attempt.rerun, statements }
     }
 
     /// Runs the statements, and passes a line about each to `log`.

@@ -1,20 +1,8 @@
 //! Polls until conditions are met, such as files existing or services responding.
-//!
-//! ```text
-//! every 30000                         poll interval in milliseconds
-//! until 1797909160000                 wall-clock deadline; none by default
-//! exists az://lake/in/                a condition, followed by its constraints
-//! min_count 3
-//! http https://example.org/health
-//! new az://lake/in/*.csv              files new to a job, followed by the hashes of the known ones
-//! known 1f3a 77c0
-//! messages azqueue://lake/orders      messages new to a job, followed by `encoding` and `checkpoint`
-//! ```
 
 mod listing;
 mod messages;
 
-use std::fs;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
 use std::process::Stdio;
@@ -22,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use self::listing::Listing;
 use self::messages::Messages;
+use berth_transfer_spec::document::{self, Subject};
 use jiff::Timestamp;
+use serde::Deserialize;
 
 use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind};
@@ -30,13 +20,12 @@ use crate::http;
 use crate::spec::filter::Filter;
 use crate::spec::location;
 use crate::spec::options::Options;
-use crate::spec::{SpecLine, TransferSpec};
+use crate::spec::{TransferSpec, unsupported_document};
 use crate::store::Entry;
 use crate::table::ReadSettings;
 use crate::task::{self, shell, shutdown};
 
-/// Name of the file that lists the conditions.
-pub const WAIT_FILE: &str = "wait";
+const DEFAULT_POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum time that one attempt spends waiting. The next attempt then continues the wait, so that a task
 /// that waits for days still shows activity.
 const MAX_ATTEMPT_DURATION: Duration = Duration::from_secs(600);
@@ -47,7 +36,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A set of conditions to wait for.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct Wait {
     poll_interval: Duration,
     until_ms: Option<u64>,
@@ -67,16 +56,15 @@ struct Condition {
     status: u16,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Subject {
-    Exists(String),
-    Absent(String),
-    Http(String),
-    Tcp(String),
-    /// A command that must succeed.
-    Command(String),
-    /// A connection whose store must accept its credentials.
-    Connection(String),
+/// The options of a condition. Durations are in milliseconds.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ConditionOptions {
+    min_count: Option<u64>,
+    min_size: Option<u64>,
+    newer_than: Option<u64>,
+    stable_for: Option<u64>,
+    status: Option<u16>,
 }
 
 /// The observed state of a location.
@@ -90,64 +78,31 @@ struct Observation {
 }
 
 impl Wait {
-    /// Reads the conditions that the agent wrote to `dir`.
+    /// Prepares a wait.
     ///
     /// # Errors
-    /// Returns an error if the file cannot be read, or uses an option that this release does not support.
-    pub fn read(dir: &Path) -> Result<Wait, Error> {
-        let text = fs::read_to_string(dir.join(WAIT_FILE));
-        Wait::parse(&text.map_err(|error| Error::from_disk("read the wait conditions", &error))?)
-    }
+    /// Returns an error if a condition has an option that this release does not support.
+    pub fn new(wait: document::Wait) -> Result<Wait, Error> {
+        let document::Wait { conditions, files, queue, every, runs_anyway, attempt } = wait;
+        let document::WaitAttempt { deadline_ms, known_files, checkpoint } = attempt;
 
-    fn parse(text: &str) -> Result<Wait, Error> {
-        let mut wait = Wait { poll_interval: Duration::from_secs(30), ..Wait::default() };
-        for line in SpecLine::all(text) {
-            let SpecLine { name, value } = &line;
-            let subject = match *name {
-                "exists" => Some(Subject::Exists(value.clone())),
-                "absent" => Some(Subject::Absent(value.clone())),
-                "http" => Some(Subject::Http(value.clone())),
-                "tcp" => Some(Subject::Tcp(value.clone())),
-                "command" => Some(Subject::Command(value.clone())),
-                "connection" => Some(Subject::Connection(value.clone())),
-                _ => None,
-            };
-            if let Some(kind) = subject {
-                let newer_than = None;
-                let stable_for = None;
-                wait.conditions.push(Condition {
-                    kind,
-                    min_count: 1,
-                    min_size: 0,
-                    newer_than,
-                    stable_for,
-                    status: 200,
-                });
-                continue;
+        let messages = queue.map(|queue| {
+            let mut messages = Messages::new(&queue.location);
+            messages.is_base64 = queue.base64;
+            if let Some(checkpoint) = &checkpoint {
+                messages.set_checkpoint(checkpoint);
             }
-            let duration = || line.number().map(Duration::from_millis);
-            match (*name, wait.conditions.last_mut()) {
-                ("every", _) => wait.poll_interval = duration()?,
-                ("until", _) => wait.until_ms = Some(line.number()?),
-                ("on_timeout", _) => wait.runs_anyway = value == "run",
-                ("new", _) => wait.listing = Some(Listing::new(value)),
-                ("known", _) => wait.listing.as_mut().ok_or_else(|| line.unknown())?.add_known(value),
-                ("messages", _) => wait.messages = Some(Messages::new(value)),
-                ("encoding", _) => {
-                    wait.messages.as_mut().ok_or_else(|| line.unknown())?.is_base64 = value == "base64"
-                }
-                ("checkpoint", _) => {
-                    wait.messages.as_mut().ok_or_else(|| line.unknown())?.set_checkpoint(value);
-                }
-                ("min_count", Some(last)) => last.min_count = line.number()?,
-                ("min_size", Some(last)) => last.min_size = line.number()?,
-                ("newer_than", Some(last)) => last.newer_than = Some(duration()?),
-                ("stable_for", Some(last)) => last.stable_for = Some(duration()?),
-                ("status", Some(last)) => last.status = u16::try_from(line.number()?).unwrap_or(0),
-                _ => return Err(line.unknown()),
-            }
-        }
-        Ok(wait)
+            messages
+        });
+
+        Ok(Wait {
+            poll_interval: every.map_or(DEFAULT_POLL_INTERVAL, Duration::from_millis),
+            until_ms: deadline_ms,
+            runs_anyway,
+            conditions: conditions.into_iter().map(Condition::new).collect::<Result<_, _>>()?,
+            listing: files.map(|location| Listing::new(location, known_files)),
+            messages,
+        })
     }
 
     /// Polls until all conditions are met, passing the first unmet one to `report`. If the wait times out and
@@ -209,6 +164,18 @@ impl Wait {
 }
 
 impl Condition {
+    fn new(condition: document::Condition) -> Result<Condition, Error> {
+        let options: ConditionOptions = condition.options.decode().map_err(unsupported_document)?;
+        Ok(Condition {
+            kind: condition.subject,
+            min_count: options.min_count.unwrap_or(1),
+            min_size: options.min_size.unwrap_or(0),
+            newer_than: options.newer_than.map(Duration::from_millis),
+            stable_for: options.stable_for.map(Duration::from_millis),
+            status: options.status.unwrap_or(200),
+        })
+    }
+
     /// Returns the reason that the condition is not met, or `None` if it is. `seen` is the last observed
     /// state and the time at which it changed.
     fn check(&self, dir: &Path, seen: &mut (Observation, Instant)) -> Result<Option<String>, Error> {
@@ -347,13 +314,19 @@ fn each_file(
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
-    use std::thread;
+    use std::{fs, thread};
+
+    use serde_json::{Value, json};
 
     use super::*;
 
-    fn run_wait(text: &str, dir: &Path) -> (Result<Option<String>, Error>, Vec<String>) {
+    fn parse(fields: &Value) -> Result<Wait, Error> {
+        Wait::new(serde_json::from_value(fields.clone()).unwrap())
+    }
+
+    fn run_wait(fields: &Value, dir: &Path) -> (Result<Option<String>, Error>, Vec<String>) {
         let mut reports = Vec::new();
-        let mut wait = Wait::parse(text).unwrap();
+        let mut wait = parse(fields).unwrap();
         let result = wait.run(dir, |missing| reports.push(missing.to_owned()));
         (result, reports)
     }
@@ -373,11 +346,10 @@ mod tests {
                 }
             })
         };
-        let shown = location.display();
-        let text = format!(
-            "every 20\nexists {shown}/\nmin_count 3\nmin_size 12\nnewer_than 60000\nstable_for 150\n"
-        );
-        let (result, reports) = run_wait(&text, home.path());
+        let subject = json!({ "exists": format!("{}/", location.display()) });
+        let options = json!({ "min_count": 3, "min_size": 12, "newer_than": 60_000, "stable_for": 150 });
+        let fields = json!({ "every": 20, "for": [{ "subject": subject, "options": options }] });
+        let (result, reports) = run_wait(&fields, home.path());
         result.unwrap();
         writer.join().unwrap();
         assert_eq!(fs::read_dir(&location).unwrap().count(), 4, "the wait did not finish early");
@@ -415,26 +387,32 @@ mod tests {
     #[test]
     fn missing_command_fails_and_pipeline_uses_last_status() {
         let home = tempfile::tempdir().unwrap();
-        let error = run_wait("every 10\ncommand no-such-program --x\n", home.path()).0.unwrap_err();
+        let once = |command: &str| json!(document::Wait::once(Subject::Command(command.to_owned())));
+        let error = run_wait(&once("no-such-program --x"), home.path()).0.unwrap_err();
         assert!(error.kind == Kind::Invalid && error.message.contains("command not found"), "{error}");
-        run_wait("every 10\nuntil 1\ncommand yes | head -n 1\n", home.path()).0.unwrap();
+        run_wait(&once("yes | head -n 1"), home.path()).0.unwrap();
     }
 
     #[test]
     fn timeout_reports_unmet_condition() {
         let home = tempfile::tempdir().unwrap();
         let port = TcpListener::bind("127.0.0.1:0").unwrap();
-        let text = format!(
-            "every 10\nuntil 1\ntcp {}\nabsent {}/x\n",
-            port.local_addr().unwrap(),
-            home.path().display()
-        );
-        run_wait(&text, home.path()).0.unwrap();
+        let mut fields = json!({
+            "for": [
+                { "subject": { "tcp": port.local_addr().unwrap().to_string() } },
+                { "subject": { "absent": home.path().join("x") } },
+            ],
+            "attempt": { "deadline_ms": 1 },
+        });
+        run_wait(&fields, home.path()).0.unwrap();
         fs::write(home.path().join("x"), "").unwrap();
-        let error = run_wait(&text, home.path()).0.unwrap_err();
+        let error = run_wait(&fields, home.path()).0.unwrap_err();
         assert!(error.kind == Kind::TimedOut && error.message.contains("still exists"), "{error}");
-        let missing = run_wait(&(text + "on_timeout run\n"), home.path()).0.unwrap();
+        fields["runs_anyway"] = json!(true);
+        let missing = run_wait(&fields, home.path()).0.unwrap();
         assert!(missing.is_some_and(|missing| missing.contains("still exists")));
-        assert!(Wait::parse("colour red\n").is_err());
+
+        fields["for"][0]["options"] = json!({ "colour": "red" });
+        assert!(parse(&fields).unwrap_err().message.contains("colour"));
     }
 }

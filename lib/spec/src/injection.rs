@@ -98,7 +98,7 @@ fn scripts(task: &TaskSpec) -> Vec<Script<'_>> {
                     add(location, Language::Shell, field);
                 }
             }
-            for (_, query) in transfer.options.iter().filter(|(name, _)| name == "query") {
+            if let Some(query) = transfer.query() {
                 add(query, Language::Sql, "transfer.rows.query");
             }
         }

@@ -7,15 +7,15 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use berth_spec::{Code, Severity, json_schema, parse, to_yaml};
-use berth_transfer_spec::definition;
+use berth_types::fixtures::test_options;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     AllowFailure, CatchUp, Condition, ConditionKind, Constraint, Container, ControlFlow, Count, Deadline,
     Dst, FailureKind, FakeProgram, FileContent, JobSpec, JoinPolicy, Metadata, Missed, Network,
-    NotificationTrigger, Notify, OnDisconnect, Overlap, Param, ParamKind, Pattern, Port, Predicate,
-    ProgramSpec, Recurrence, Remote, Retry, RuntimeOptions, Schedule, SecurityOptions, StopOptions,
-    StopScope, StopSignal, TaskFile, TaskRole, TaskSpec, Tenancy, Transfer, Trigger, UpstreamJobs,
-    UpstreamResult, VolumeMount, Wait,
+    NotificationTrigger, Notify, OnDisconnect, OptionTree, OptionValue, Overlap, Param, ParamKind, Pattern,
+    Port, Predicate, ProgramSpec, Recurrence, Remote, Retry, RuntimeOptions, Schedule, SecurityOptions,
+    StopOptions, StopScope, StopSignal, TaskFile, TaskRole, TaskSpec, Tenancy, Transfer, Trigger,
+    UpstreamJobs, UpstreamResult, VolumeMount, Wait,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -337,39 +337,31 @@ fn random_program(rng: &mut Rng) -> ProgramSpec {
     match rng.below(6) {
         0 => ProgramSpec::Exec { command: command(rng, 1) },
         5 if rng.below(2) == 0 => {
-            let all = [
-                ("kind", "livy"),
-                ("url", "https://spark"),
-                ("body", "{\"file\": \"a.py\"}"),
-                ("ca", "${secrets.spark}"),
-                ("every", "15000"),
-            ];
-            let settings = all.map(|(name, value)| (name.to_owned(), Template::parse(value).unwrap()));
-            ProgramSpec::Remote(Remote { settings: settings.into() })
+            let settings = test_options(
+                r#"{"kind": "livy", "url": "https://spark", "body": "{\"file\": \"a.py\"}",
+                    "ca": "${secrets.spark}", "every": 15000}"#,
+            );
+            ProgramSpec::Remote(Remote { settings })
         }
         5 => {
-            let all = [
-                ("submit", "https://spark/batches"),
-                ("body", "{\"name\": \"{key}\"}"),
-                ("headers", "A: ${secrets.spark}\nB: c"),
-                ("status", "https://spark/batches/{id}"),
-                ("succeeded", "success"),
-                ("failed", "dead\nkilled"),
-                ("find", "POST https://spark/batches"),
-                ("every", "15000"),
-            ];
-            let setting =
-                |(name, value): &(&str, &str)| ((*name).to_owned(), Template::parse(value).unwrap());
-            let chosen = all.iter().filter(|(name, _)| *name != "headers" || rng.below(2) == 0);
-            ProgramSpec::Remote(Remote { settings: chosen.map(setting).collect() })
+            let mut settings = test_options(
+                r#"{"submit": "https://spark/batches", "body": "{\"name\": \"{key}\"}",
+                    "headers": ["A: ${secrets.spark}", "B: c"], "status": "https://spark/batches/{id}",
+                    "succeeded": ["success"], "failed": ["dead", "killed"],
+                    "find": "POST https://spark/batches", "every": 15000}"#,
+            );
+            settings.0.retain(|(name, _)| name != "headers" || rng.below(2) == 0);
+            ProgramSpec::Remote(Remote { settings })
         }
         4 => {
             let subject = Template::parse("az://lake/in/${run.date}/_SUCCESS").unwrap();
-            let mut settings = Vec::new();
+            let mut settings = OptionTree::default();
             for (name, value) in
                 [("min_count", 3), ("min_size", 1 << 20), ("newer_than", 3_600_000), ("stable_for", 60_000)]
             {
-                settings.extend((rng.below(2) == 0).then(|| (name.to_owned(), value.to_string())));
+                if rng.below(2) == 0 {
+                    settings.merge(name, OptionValue::Number(value));
+                }
             }
             let condition = Condition { kind: ConditionKind::Exists, subject, settings };
             ProgramSpec::Wait(Wait {
@@ -650,40 +642,36 @@ fn multiline_files_round_trip() {
 
 /// Generates a transfer. Each group of options is valid on its own, and is in the parser's order.
 fn transfer(rng: &mut Rng) -> Transfer {
-    type Group = &'static [(&'static str, &'static str)];
-    const FILES: &[Group] = &[
-        &[("include", "*.gz"), ("include", "b/*")],
-        &[("exclude", "x")],
-        &[("max_size", "1048576")],
-        &[("newer_than", "3600000")],
-        &[("overwrite", "never")],
-        &[("verify", "read_back")],
-        &[("exact", "true"), ("allow_empty", "true"), ("take_over", "true")],
-        &[("mirror", "10")],
-        &[("max_rate", "1048576")],
+    const FILES: &[&str] = &[
+        r#"{"include": ["*.gz", "b/*"]}"#,
+        r#"{"exclude": ["x"]}"#,
+        r#"{"verify": "read_back"}"#,
+        r#"{"exact": true, "allow_empty": true}"#,
+        r#"{"max_rate": 1048576}"#,
+        r#"{"files": {"max_size": 1048576}}"#,
+        r#"{"files": {"newer_than": 3600000}}"#,
+        r#"{"files": {"overwrite": "never"}}"#,
+        r#"{"files": {"mirror": 10, "take_over": true}}"#,
     ];
-    const BACKUP: &[Group] = &[&[("exclude", "x")], &[("generations", "7")]];
-    const PAGES: &[Group] = &[&[("extract", "html")], &[("rows", "append"), ("data_stream", "true")]];
-    const TABLES: &[Group] = &[
-        &[("drop", "note"), ("drop", "$${literal}")],
-        &[("extract", "body=html")],
-        &[
-            ("rows", "merge"),
-            ("new_columns", "add"),
-            ("query", "SELECT \"a\", 'b'"),
-            ("newer_by", "at"),
-            ("lookback", "3d"),
-        ],
-        &[("rename", "old=new"), ("rename", "a b=c")],
-        &[("add", "day=${run.date}")],
-        &[("cast", "rate=round"), ("types", "rate=numeric(8,2)")],
-        &[("bad_rows", "10")],
-        &[("lookup", "pg://crm/regions"), ("by", "id"), ("take", "name"), ("take", "land")],
-        &[("lookup", "/rates.csv"), ("by", "day"), ("take", "rate")],
+    const BACKUP: &[&str] = &[r#"{"exclude": ["x"]}"#, r#"{"backup": {"generations": 7}}"#];
+    const PAGES: &[&str] = &[
+        r#"{"files": {"extract": "html"}}"#,
+        r#"{"rows": {"mode": "append"}, "index": {"data_stream": true}}"#,
     ];
-    const LOAD: &[Group] = &[
-        &[("mask", "mail"), ("mask", "phone"), ("mask_key", "pepper")],
-        &[("csv.delimiter", "\t"), ("csv.header", "false"), ("csv.null", "NULL"), ("csv.columns", "a")],
+    const TABLES: &[&str] = &[
+        r#"{"rows": {"mode": "merge", "query": "SELECT \"a\", 'b'", "newer_by": "at", "lookback": "3d"}}"#,
+        r#"{"rows": {"bad_rows": 10}}"#,
+        r#"{"rows": {"extract": {"body": "html"}}}"#,
+        r#"{"rows": {"lookup": [{"from": "pg://crm/regions", "by": "id", "take": ["name", "land"]}]}}"#,
+        r#"{"rows": {"lookup": [{"from": "/rates.csv", "by": "day", "take": ["rate"]}]}}"#,
+        r#"{"rows": {"drop": ["note", "$${literal}"]}}"#,
+        r#"{"rows": {"rename": {"old": "new", "a b": "c", "x=${y}": "z"}}}"#,
+        r#"{"rows": {"add": {"day": "${run.date}"}}}"#,
+        r#"{"rows": {"cast": {"rate": "round"}, "types": {"rate": "numeric(8,2)"}, "new_columns": "add"}}"#,
+    ];
+    const LOAD: &[&str] = &[
+        r#"{"rows": {"mask": ["mail", "phone"], "mask_key": "pepper"}}"#,
+        r#"{"csv": {"delimiter": "\t", "header": false, "null": "NULL", "columns": ["a"]}}"#,
     ];
     let (from, to, groups) = [
         ("${run.dir}/out/", "az://lake/raw/${run.date}/", FILES),
@@ -693,14 +681,13 @@ fn transfer(rng: &mut Rng) -> Transfer {
         ("/data/orders.csv", "pg://dwh/orders", LOAD),
     ][rng.index(5)];
     let template = |text: &str| Template::parse(text).unwrap();
-    let chosen = groups.iter().filter(|_| rng.below(2) == 0).flat_map(|group| group.iter());
-    // The parser puts the settings in the order of their definitions.
-    let mut chosen: Vec<_> = chosen.collect();
-    chosen.sort_by_key(|(name, value)| {
-        definition::all().position(|option| Some(option) == definition::of_setting(name, value))
-    });
-    let options = chosen.iter().map(|(name, value)| ((*name).to_owned(), template(value))).collect();
-    Transfer { from: template(from), to: template(to), options }
+    let mut options = OptionTree::default();
+    for group in groups {
+        if rng.below(2) == 0 {
+            test_options(group).0.into_iter().for_each(|(key, value)| options.merge(&key, value));
+        }
+    }
+    Transfer { from: template(from), to: template(to), options, only: None }
 }
 
 #[test]

@@ -25,7 +25,7 @@ pub struct Csv {
 }
 
 impl Csv {
-    /// Applies the option `csv.NAME`.
+    /// Applies a string of the option `csv.NAME`.
     pub(crate) fn set(&mut self, name: &str, value: &str) -> Result<(), Error> {
         let invalid = |expected: &str| Error::new("csv", format!("`csv.{name}` must be {expected}"));
         let character = || match value.as_bytes() {
@@ -39,7 +39,6 @@ impl Csv {
             "escape" if value == "cqlsh" => (self.escape, self.is_cqlsh) = (Some(b'\\'), true),
             "escape" => self.escape = character()?,
             "encoding" => self.encoding = encoding(value).map(|_| Some(value.to_owned()))?,
-            "header" => self.header = Some(value.parse().map_err(|_| invalid("true or false"))?),
             "null" => self.null = Some(value.to_owned()),
             "columns" if value.is_empty() || self.columns.iter().any(|name| name == value) => {
                 return Err(invalid("a list of distinct names"));

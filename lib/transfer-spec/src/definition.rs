@@ -1,10 +1,15 @@
 //! The definitions of the options that users can set (ADR 146).
 //!
 //! The parser, JSON Schema, reference and writer of job specs, and the flags of `berth cp`, are derived from one
-//! table. Both a job spec and a command line compile to *settings*: a flat list of names and values, which
-//! [`Options::set`](crate::options::Options::set) interprets.
+//! table. Both a job spec and a command line compile to a [`Tree`], which
+//! [`Options::from_tree`](crate::options::Options::from_tree) interprets.
 
 mod table;
+
+use std::collections::BTreeSet;
+
+use crate::Error;
+use crate::tree::{Tree, Value};
 
 pub use table::{GENERAL, GROUPS};
 
@@ -23,10 +28,8 @@ pub struct Group {
 pub struct Definition {
     /// The key in a job spec, within the option's group.
     pub name: &'static str,
-    /// The name of the settings that the option compiles to.
-    pub setting: &'static str,
     pub kind: Kind,
-    /// The default as it is written in a job spec, where it compiles to no setting.
+    /// The default as it is written in a job spec. The parser omits it from the tree.
     pub default: Option<&'static str>,
     /// The documentation. Its first sentence also describes the option's flag, so it contains no YAML.
     pub help: &'static str,
@@ -47,26 +50,21 @@ pub enum Kind {
         min: u64,
         max: u64,
     },
-    /// A size such as `10Mi`. The setting is in bytes.
+    /// A size such as `10Mi`. The tree has it in bytes.
     Size,
-    /// A duration such as `1h`. The setting is in milliseconds.
+    /// A duration such as `1h`. The tree has it in milliseconds.
     Duration,
     /// A string without variables.
     Text,
     /// A string that may contain variables.
     Template,
-    /// Strings without variables, with one setting each.
+    /// Strings without variables.
     List,
-    /// Templates by column, with one `COLUMN=VALUE` setting each.
+    /// Templates by column.
     Map,
-    /// Joins. Each has a setting with its location, followed by one [`LOOKUP_BY`] and any number of [`LOOKUP_TAKE`].
+    /// Joins, as a list of maps with `from`, `by` and `take`.
     Lookups,
 }
-
-/// The setting that names the key column of the preceding lookup.
-pub const LOOKUP_BY: &str = "by";
-/// The setting that names a column which the preceding lookup adds.
-pub const LOOKUP_TAKE: &str = "take";
 
 /// A flag of `berth cp`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,18 +98,94 @@ pub fn all() -> impl Iterator<Item = &'static Definition> + Clone {
     GENERAL.iter().chain(GROUPS.iter().flat_map(|group| group.options))
 }
 
-/// Returns the option that a setting belongs to, or `None` if only Berth itself uses the setting.
-pub fn of_setting(name: &str, value: &str) -> Option<&'static Definition> {
-    if [LOOKUP_BY, LOOKUP_TAKE].contains(&name) {
-        return all().find(|option| option.kind == Kind::Lookups);
+/// Returns the option with a path such as `rows.mode`.
+pub fn at_path(path: &str) -> Option<&'static Definition> {
+    all().find(|option| option.path() == path)
+}
+
+/// Pairs each option in a tree with its definition. Fails if a key is unknown or occurs twice.
+pub fn resolve<S>(tree: &Tree<S>) -> Result<Vec<(&'static Definition, &Value<S>)>, Error> {
+    if let Some(key) = tree.duplicate_key() {
+        return Err(Error::new(key, format!("`{key}` is set twice")));
     }
-    // A map can share its setting with another option, as in `extract body=html` and `extract html`.
-    let mut candidates = all().filter(|option| option.setting == name);
-    let same_form = candidates.clone().find(|option| (option.kind == Kind::Map) == value.contains('='));
-    same_form.or_else(|| candidates.next())
+
+    let unknown = |path: &str| Error::new(path, format!("this release has no transfer option `{path}`"));
+    let mut resolved = Vec::new();
+    for (key, value) in tree.iter() {
+        if let Some(option) = GENERAL.iter().find(|option| option.name == key) {
+            resolved.push((option, value));
+            continue;
+        }
+
+        let group = GROUPS.iter().find(|group| group.name == key).ok_or_else(|| unknown(key))?;
+        let members = value.as_map().ok_or_else(|| Error::new(key, format!("`{key}` must be a map")))?;
+        for (name, value) in members.iter() {
+            let option = group.options.iter().find(|option| option.name == name);
+            resolved.push((option.ok_or_else(|| unknown(&format!("{key}.{name}")))?, value));
+        }
+    }
+    Ok(resolved)
+}
+
+/// Builds a tree from the arguments of flags. Each adds one item to a list, or one `COLUMN=VALUE` entry to a map.
+/// Sizes are in bytes, and durations in milliseconds.
+pub fn tree_from_arguments<'a>(
+    arguments: impl IntoIterator<Item = (&'static Definition, &'a str)>,
+) -> Result<Tree, Error> {
+    let mut tree = Tree::default();
+    let mut columns = BTreeSet::new();
+    for (option, text) in arguments {
+        let entry = text.split_once('=');
+        // `--extract html` and `--extract body=html` are one flag for two options.
+        let option = option.namesake_for(entry.is_some()).unwrap_or(option);
+        if let (Kind::Map, Some((column, _))) = (option.kind, entry)
+            && !columns.insert((option.name, column))
+        {
+            let path = option.path();
+            return Err(Error::new(&path, format!("`{path}` names the column `{column}` twice")));
+        }
+
+        let value = option.parse_argument(text)?;
+        match option.group() {
+            Some(group) => tree.merge(group.name, Value::entry(option.name, value)),
+            None => tree.merge(option.name, value),
+        }
+    }
+    Ok(tree)
 }
 
 impl Definition {
+    /// Returns the option of the same name in another group, if only that one takes a value of this form.
+    pub fn namesake_for(&self, is_map: bool) -> Option<&'static Definition> {
+        let fits = |option: &Definition| (option.kind == Kind::Map) == is_map;
+        all().find(|other| other.name == self.name && fits(other) && !fits(self))
+    }
+
+    fn parse_argument(&self, text: &str) -> Result<Value, Error> {
+        let string = |text: &str| Value::Text(text.to_owned());
+        let (value, expected) = match self.kind {
+            Kind::Choice(_) | Kind::Text | Kind::Template => return Ok(string(text)),
+            Kind::List => return Ok(Value::List(vec![string(text)])),
+            Kind::Bool => (text.parse().ok().map(Value::Bool), "true or false"),
+            Kind::Integer { .. } | Kind::Size | Kind::Duration => {
+                (text.parse().ok().map(Value::Number), "a whole number")
+            }
+            Kind::Map => {
+                let entry = text.split_once('=').map(|(column, value)| Value::entry(column, string(value)));
+                (entry, "COLUMN=VALUE")
+            }
+            Kind::Lookups => (None, "a job spec to set it"),
+        };
+        value.ok_or_else(|| self.invalid(&string(text), expected))
+    }
+
+    /// Returns the error for a value that the option does not accept.
+    pub(crate) fn invalid(&self, value: &Value, expected: &str) -> Error {
+        let path = self.path();
+        let shown = serde_json::to_string(value).unwrap_or_default();
+        Error::new(&path, format!("invalid `{path}` value {shown}; use {expected}"))
+    }
+
     /// Returns the option's group, or `None` for a general option.
     pub fn group(&self) -> Option<&'static Group> {
         GROUPS.iter().find(|group| group.options.contains(self))
@@ -132,11 +206,7 @@ impl Definition {
 
     const fn new(name: &'static str, kind: Kind) -> Definition {
         let default = if matches!(kind, Kind::Bool) { Some("false") } else { None };
-        Definition { name, setting: name, kind, default, help: "", aka: &[], flags: &[] }
-    }
-
-    const fn setting(self, setting: &'static str) -> Definition {
-        Definition { setting, ..self }
+        Definition { name, kind, default, help: "", aka: &[], flags: &[] }
     }
 
     const fn default(self, default: &'static str) -> Definition {
@@ -186,10 +256,15 @@ mod tests {
     use super::*;
     use crate::options::{Extract, Options};
 
-    /// Returns valid settings for an option.
+    fn parse(option: &'static Definition, arguments: &[&str]) -> Result<Options, Error> {
+        Options::from_tree(&tree_from_arguments(arguments.iter().map(|text| (option, *text)))?)
+    }
+
+    /// Returns valid arguments for an option.
     fn examples(option: &Definition) -> Vec<String> {
         let values = match (option.kind, option.name) {
             (Kind::Integer { max, .. }, _) => return vec![max.to_string()],
+            (Kind::Lookups, _) => return Vec::new(),
             (Kind::Choice(keywords), _) => keywords,
             (Kind::Bool, _) => &["true", "false"],
             (Kind::Map, "extract") => &["a=html"],
@@ -205,8 +280,7 @@ mod tests {
         for option in all() {
             assert!(option.help.ends_with('.'), "{}", option.path());
             for value in examples(option) {
-                assert_eq!(of_setting(option.setting, &value), Some(option));
-                let mut options = Options::parse([(option.setting, value.as_str())]).unwrap();
+                let mut options = parse(option, &[value.as_str()]).unwrap();
                 // The dialect records that a header was requested, although that is the default.
                 options.csv.header.take_if(|header| *header);
                 let is_default = option.default == Some(value.as_str());
@@ -217,11 +291,12 @@ mod tests {
 
     #[test]
     fn extract_applies_to_files_or_to_columns() {
-        let columns = Options::parse([("extract", "body=html")]).unwrap();
+        let extract = at_path("rows.extract").unwrap();
+        let columns = parse(extract, &["body=html"]).unwrap();
         assert_eq!(columns.transforms.extract, [("body".to_owned(), Extract::Html)]);
         assert_eq!(columns.extract, None);
-        assert!(Options::parse([("extract", "html")]).unwrap().transforms.is_empty());
-        assert!(Options::parse([("extract", "body=pdf")]).is_err());
-        assert!(Options::parse([("extract", "body=html"); 2]).is_err());
+        assert!(parse(extract, &["html"]).unwrap().transforms.is_empty());
+        assert!(parse(extract, &["body=pdf"]).is_err());
+        assert!(parse(extract, &["body=html"; 2]).is_err());
     }
 }

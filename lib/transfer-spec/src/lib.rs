@@ -8,6 +8,7 @@ pub mod compression;
 pub mod connection;
 pub mod csv;
 pub mod definition;
+pub mod document;
 pub mod options;
 pub mod parquet;
 pub mod patterns;
@@ -15,6 +16,7 @@ mod remote_job;
 pub mod plan;
 pub mod rules;
 mod store;
+pub mod tree;
 
 pub use remote_job::RemoteJobState;
 pub use store::Store;
@@ -23,7 +25,7 @@ pub use store::Store;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
-    /// The name of the setting at fault, or of its group.
+    /// The name or path of the option at fault, or the name of its group.
     pub option: String,
     pub message: String,
 }

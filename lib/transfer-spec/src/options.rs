@@ -1,11 +1,13 @@
 //! The options of a transfer spec.
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 use crate::cast::{self, Cast};
 use crate::csv::Csv;
-use crate::definition::{self, Kind, LOOKUP_BY, LOOKUP_TAKE};
+use crate::definition::{self, Definition, Kind};
+use crate::tree::{Tree, Value};
 use crate::{Error, patterns};
 
 /// Memory limit if the spec sets none.
@@ -97,7 +99,8 @@ pub enum Verify {
 }
 
 /// The operation to perform.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Mode {
     #[default]
     Copy,
@@ -218,81 +221,72 @@ impl Options {
         Some(self.id.as_ref()?.split(',').map(str::trim).collect())
     }
 
-    /// Parses options from names and values. List options repeat their name.
-    pub fn parse<'a>(settings: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Options, Error> {
+    /// Converts the options of a job spec or a command line. Fails if one is unknown or has an invalid value.
+    pub fn from_tree(tree: &Tree) -> Result<Options, Error> {
         let mut options = Options::default();
-        settings.into_iter().try_for_each(|(name, value)| options.set(name, value))?;
+        for (option, value) in definition::resolve(tree)? {
+            options.set(Setting { option, value })?;
+        }
         Ok(options)
     }
 
-    /// Sets one option, or adds to it if it is a list. Sizes are in bytes and ages in milliseconds.
-    pub fn set(&mut self, name: &str, value: &str) -> Result<(), Error> {
-        let setting = Setting { name, value };
-        let text = || value.to_owned();
-        match name {
-            "include" => self.include.push(setting.pattern()?),
-            "exclude" => self.exclude.push(setting.pattern()?),
-            "min_size" => self.limits.min_size = setting.number()?,
-            "max_size" => self.limits.max_size = Some(setting.number()?),
-            "newer_than" => self.limits.newer_than = Some(setting.age()?),
-            "older_than" => self.limits.older_than = Some(setting.age()?),
-            "overwrite" => self.replace = setting.choice(&[("changed", true), ("never", false)])?,
+    fn set(&mut self, setting: Setting<'_>) -> Result<(), Error> {
+        match setting.option.path().as_str() {
+            "include" => self.include = setting.list(Setting::pattern)?,
+            "exclude" => self.exclude = setting.list(Setting::pattern)?,
             "verify" => self.verify = setting.choice(&VERIFY)?,
-            "mirror" => self.mirror = Some(setting.number()?),
             "exact" => self.exact = setting.flag()?,
             "allow_empty" => self.allow_empty = setting.flag()?,
-            "take_over" => self.take_over = setting.flag()?,
-            "server_side" => self.server_side = setting.choice(&SERVER_SIDE)?,
-            "only" => self.mode = setting.choice(&ONLY)?,
-            "data_version" => self.data_version = Some(text()),
-            "generations" => self.generations = Some(setting.number()?),
-            "restore" => self.restore = Some(text()),
-            "id" => self.id = Some(text()),
-            "data_stream" => self.data_stream = setting.flag()?,
-            "archive" => self.archive = Some(setting.choice(&ARCHIVE)?),
-            "extract" if value.contains('=') => {
-                setting
-                    .insert(&mut self.transforms.extract, |value| Setting { name, value }.choice(&EXTRACT))?;
-            }
-            "extract" => self.extract = Some(setting.choice(&EXTRACT)?),
-            "rows" => self.rows = setting.choice(&ROWS)?,
-            "query" => self.query = Some(text()),
-            "newer_by" => self.newer_by = Some(text()),
-            "changes" => self.changes = setting.flag()?,
-            "lookback" => {
-                let expected = || setting.invalid("a number, or a duration such as 90s, 10m, 6h or 3d");
-                self.lookback = Some(Lookback::parse(value).ok_or_else(expected)?);
-            }
-            "bad_rows" => self.bad_rows = setting.number()?,
-            "splits" => self.splits = u32::try_from(setting.number()?).ok(),
-            "row_security" => self.row_security = setting.flag()?,
-            "new_columns" => self.new_columns = setting.choice(&NEW_COLUMNS)?,
-            "cast" => setting.insert(&mut self.casts, Cast::parse)?,
-            "types" => setting.insert(&mut self.types, cast::parse_sql_type)?,
-            "mask_key" => self.mask_key = Some(text()),
-            "mask" => self.transforms.mask.push(text()),
-            "drop" => self.transforms.drop.push(text()),
-            "rename" => setting.insert(&mut self.transforms.rename, |text| Ok(text.to_owned()))?,
-            "add" => setting.insert(&mut self.transforms.add, |text| Ok(text.to_owned()))?,
-            "lookup" => self.transforms.lookups.push(Lookup { location: text(), ..Lookup::default() }),
-            LOOKUP_BY | LOOKUP_TAKE => {
-                let misplaced = || Error::new("lookup", format!("`{name}` must follow a `lookup`"));
-                let lookup = self.transforms.lookups.last_mut().ok_or_else(misplaced)?;
-                if name == LOOKUP_BY { lookup.by = text() } else { lookup.take.push(text()) }
-            }
-            "at_once" => self.concurrency = usize::try_from(setting.number_in(1..=256)?).unwrap_or(1),
             "max_rate" => self.rate = setting.number()?,
-            "share" => {
-                self.shard = Some(Shard::parse(value).ok_or_else(|| setting.invalid("a form such as 0/4"))?);
+
+            "files.min_size" => self.limits.min_size = setting.number()?,
+            "files.max_size" => self.limits.max_size = Some(setting.number()?),
+            "files.newer_than" => self.limits.newer_than = Some(setting.age()?),
+            "files.older_than" => self.limits.older_than = Some(setting.age()?),
+            "files.overwrite" => self.replace = setting.choice(&[("changed", true), ("never", false)])?,
+            "files.mirror" => self.mirror = Some(setting.number()?),
+            "files.archive" => self.archive = Some(setting.choice(&ARCHIVE)?),
+            "files.extract" => self.extract = Some(setting.choice(&EXTRACT)?),
+            "files.server_side" => self.server_side = setting.choice(&SERVER_SIDE)?,
+            "files.take_over" => self.take_over = setting.flag()?,
+
+            "rows.mode" => self.rows = setting.choice(&ROWS)?,
+            "rows.id" => self.id = Some(setting.text()?),
+            "rows.query" => self.query = Some(setting.text()?),
+            "rows.newer_by" => self.newer_by = Some(setting.text()?),
+            "rows.lookback" => {
+                let expected = || setting.invalid("a number, or a duration such as 90s, 10m, 6h or 3d");
+                self.lookback = Some(Lookback::parse(&setting.text()?).ok_or_else(expected)?);
             }
-            "rerun" => self.rerun = setting.number()?,
-            "memory" => self.memory = setting.number()?,
-            _ => match name.strip_prefix("csv.") {
-                Some(name) => self.csv.set(name, value)?,
-                None => {
-                    return Err(Error::new(name, format!("this release has no transfer option `{name}`")));
+            "rows.changes" => self.changes = setting.flag()?,
+            "rows.row_security" => self.row_security = setting.flag()?,
+            "rows.splits" => self.splits = u32::try_from(setting.number()?).ok(),
+            "rows.bad_rows" => self.bad_rows = setting.number()?,
+            "rows.extract" => {
+                self.transforms.extract = setting.by_column(|format| format.choice(&EXTRACT))?
+            }
+            "rows.lookup" => self.transforms.lookups = setting.list(Setting::lookup)?,
+            "rows.mask" => self.transforms.mask = setting.list(Setting::text)?,
+            "rows.mask_key" => self.mask_key = Some(setting.text()?),
+            "rows.drop" => self.transforms.drop = setting.list(Setting::text)?,
+            "rows.rename" => self.transforms.rename = setting.by_column(Setting::text)?,
+            "rows.add" => self.transforms.add = setting.by_column(Setting::text)?,
+            "rows.cast" => self.casts = setting.by_column(|rule| Cast::parse(&rule.text()?))?,
+            "rows.types" => self.types = setting.by_column(|name| cast::parse_sql_type(&name.text()?))?,
+            "rows.new_columns" => self.new_columns = setting.choice(&NEW_COLUMNS)?,
+
+            "csv.header" => self.csv.header = Some(setting.flag()?),
+            "csv.columns" => {
+                for column in setting.list(Setting::text)? {
+                    self.csv.set("columns", &column)?;
                 }
-            },
+            }
+            path if path.starts_with("csv.") => self.csv.set(setting.option.name, &setting.text()?)?,
+
+            "index.data_stream" => self.data_stream = setting.flag()?,
+            "backup.generations" => self.generations = Some(setting.number()?),
+            "backup.restore" => self.restore = Some(setting.text()?),
+            path => return Err(Error::new(path, format!("`{path}` is defined but not implemented"))),
         }
         Ok(())
     }
@@ -309,12 +303,6 @@ impl Options {
 
 const VERIFY: [(&str, Verify); 3] =
     [("none", Verify::None), ("listed", Verify::Listed), ("read_back", Verify::ReadBack)];
-const ONLY: [(&str, Mode); 4] = [
-    ("plan", Mode::Plan),
-    ("verify", Mode::Verify),
-    ("list", Mode::List),
-    ("generations", Mode::Generations),
-];
 const ROWS: [(&str, RowsMode); 3] =
     [("replace", RowsMode::Replace), ("append", RowsMode::Append), ("merge", RowsMode::Merge)];
 const ARCHIVE: [(&str, Archive); 2] = [("pack", Archive::Pack), ("unpack", Archive::Unpack)];
@@ -323,70 +311,76 @@ const NEW_COLUMNS: [(&str, NewColumns); 3] =
     [("add", NewColumns::Add), ("ignore", NewColumns::Ignore), ("fail", NewColumns::Fail)];
 const SERVER_SIDE: [(&str, ServerSide); 2] = [("auto", ServerSide::Auto), ("never", ServerSide::Never)];
 
-/// An option whose value has not been parsed yet.
+/// The value of an option, or one of its items, before its type has been checked.
+#[derive(Clone, Copy)]
 struct Setting<'a> {
-    name: &'a str,
-    value: &'a str,
+    option: &'a Definition,
+    value: &'a Value,
 }
 
 impl Setting<'_> {
-    fn invalid(&self, expected: &str) -> Error {
-        let Setting { name, value } = self;
-        Error::new(name, format!("invalid `{name}` value `{value}`; use {expected}"))
+    fn invalid(self, expected: &str) -> Error {
+        self.option.invalid(self.value, expected)
     }
 
-    /// Parses a number within the range that the option's definition has, if any.
-    fn number(&self) -> Result<u64, Error> {
-        match definition::of_setting(self.name, self.value).map(|option| option.kind) {
-            Some(Kind::Integer { min, max }) => self.number_in(min..=max),
-            _ => self.number_in(0..=u64::MAX),
+    /// Returns a number within the range that the option's definition has, if any.
+    fn number(self) -> Result<u64, Error> {
+        let number = self.value.as_number().ok_or_else(|| self.invalid("a whole number"))?;
+        if let Kind::Integer { min, max } = self.option.kind
+            && !(min..=max).contains(&number)
+        {
+            return Err(self.invalid(&format!("a number from {min} to {max}")));
         }
+        Ok(number)
     }
 
-    fn number_in(&self, range: RangeInclusive<u64>) -> Result<u64, Error> {
-        let number = self.value.parse().ok().filter(|number| range.contains(number));
-        number.ok_or_else(|| match *range.end() {
-            u64::MAX => self.invalid("a whole number"),
-            end => self.invalid(&format!("a number from {} to {end}", range.start())),
-        })
-    }
-
-    fn age(&self) -> Result<Duration, Error> {
+    fn age(self) -> Result<Duration, Error> {
         self.number().map(Duration::from_millis)
     }
 
-    fn flag(&self) -> Result<bool, Error> {
-        self.choice(&[("true", true), ("false", false)])
+    fn flag(self) -> Result<bool, Error> {
+        if let Value::Bool(flag) = self.value { Ok(*flag) } else { Err(self.invalid("true or false")) }
     }
 
-    fn choice<T: Copy>(&self, words: &[(&str, T)]) -> Result<T, Error> {
-        let found = words.iter().find(|(word, _)| *word == self.value).map(|(_, meaning)| *meaning);
+    fn text(self) -> Result<String, Error> {
+        self.value.as_text().cloned().ok_or_else(|| self.invalid("a string"))
+    }
+
+    fn choice<T: Copy>(self, words: &[(&str, T)]) -> Result<T, Error> {
+        let text = self.text()?;
+        let found = words.iter().find(|(word, _)| *word == text).map(|(_, meaning)| *meaning);
         found.ok_or_else(|| {
             self.invalid(&words.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(" or "))
         })
     }
 
-    fn pattern(&self) -> Result<String, Error> {
-        match patterns::glob(self.value) {
-            Ok(_) => Ok(self.value.to_owned()),
-            Err(error) => {
-                Err(Error::new(self.name, format!("invalid pattern `{}`: {}", self.value, error.kind())))
-            }
+    fn pattern(self) -> Result<String, Error> {
+        let text = self.text()?;
+        if let Err(error) = patterns::glob(&text) {
+            return Err(Error::new(self.option.name, format!("invalid pattern `{text}`: {}", error.kind())));
         }
+        Ok(text)
     }
 
-    /// Adds a `COLUMN=VALUE` setting to the entries of a map option.
-    fn insert<T>(
-        &self,
-        entries: &mut Vec<(String, T)>,
-        parse: impl FnOnce(&str) -> Result<T, Error>,
-    ) -> Result<(), Error> {
-        let (column, value) = self.value.split_once('=').ok_or_else(|| self.invalid("COLUMN=VALUE"))?;
-        if entries.iter().any(|(existing, _)| existing == column) {
-            return Err(Error::new(self.name, format!("`{}` names the column `{column}` twice", self.name)));
+    fn lookup(self) -> Result<Lookup, Error> {
+        let lookup = self.value.as_map().and_then(|fields| fields.decode().ok());
+        lookup.ok_or_else(|| self.invalid("a map with the strings `from` and `by`, and the list `take`"))
+    }
+
+    fn list<T>(self, convert: impl Fn(Self) -> Result<T, Error>) -> Result<Vec<T>, Error> {
+        let items = self.value.as_list().unwrap_or_default();
+        if items.is_empty() {
+            return Err(self.invalid("a list with at least one item"));
         }
-        entries.push((column.to_owned(), parse(value)?));
-        Ok(())
+        items.iter().map(|value| convert(Setting { value, ..self })).collect()
+    }
+
+    fn by_column<T>(self, convert: impl Fn(Self) -> Result<T, Error>) -> Result<Vec<(String, T)>, Error> {
+        let columns = self.value.as_map().ok_or_else(|| self.invalid("a map of columns to values"))?;
+        columns
+            .iter()
+            .map(|(name, value)| Ok((name.to_owned(), convert(Setting { value, ..self })?)))
+            .collect()
     }
 }
 
@@ -413,7 +407,8 @@ pub struct Limits {
 }
 
 /// One shard of a transfer that is split into `count` shards. `index` starts at 0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Shard {
     pub index: u32,
     pub count: u32,
@@ -428,13 +423,6 @@ impl Shard {
 
     pub fn has_part(self, number: u32) -> bool {
         number % self.count == self.index
-    }
-
-    /// Parses `INDEX/COUNT`, such as `2/4`.
-    pub fn parse(text: &str) -> Option<Shard> {
-        let (index, count) = text.split_once('/')?;
-        let shard = Shard { index: index.parse().ok()?, count: count.parse().ok()? };
-        (shard.index < shard.count).then_some(shard)
     }
 }
 
@@ -478,8 +466,10 @@ impl Transforms {
 }
 
 /// Columns joined from another table or file.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Lookup {
+    #[serde(rename = "from")]
     pub location: String,
     /// The join column.
     pub by: String,

@@ -77,7 +77,7 @@ impl Transfer<'_> {
 
 /// The condition under which an option has an effect.
 struct Rule {
-    /// The option as it appears in a message. Its first word is the field's name.
+    /// The option as it appears in a message. Its first word is the field's name or path.
     option: &'static str,
     is_set: fn(&Options) -> bool,
     works: fn(&Transfer<'_>) -> bool,
@@ -130,7 +130,7 @@ const RULES: &[Rule] = &[
     rule("restore", |o| o.restore.is_some(), |t| t.from.has_files(), "a backup directory as the source"),
 
     // Rows.
-    rule("rows", |o| o.rows != RowsMode::Replace, |t| t.loads_rows(), LOAD),
+    rule("rows.mode", |o| o.rows != RowsMode::Replace, |t| t.loads_rows(), LOAD),
     rule("query", |o| o.query.is_some(), |t| t.from.is_table() || t.from.is_index(), "a table or search index as the source"),
     rule("newer_by", |o| o.newer_by.is_some(), |t| t.from.is_table() && t.loads_rows() && t.options.rows == RowsMode::Merge,
         "a table as the source, a table or search index as the destination, and `rows.mode: merge`"),
@@ -158,7 +158,7 @@ const RULES: &[Rule] = &[
     // Splits and schemas.
     rule("splits", |o| o.splits.is_some(), |t| t.can_split,
         "one table of a database as the source, PostgreSQL or MySQL as the destination, and no `query`, `newer_by` or `bad_rows`"),
-    rule("rows", |o| o.rows != RowsMode::Replace, |t| !t.copies_schema, ONE_TABLE),
+    rule("rows.mode", |o| o.rows != RowsMode::Replace, |t| !t.copies_schema, ONE_TABLE),
     rule("id", |o| o.id.is_some(), |t| !t.copies_schema, ONE_TABLE),
     rule("query", |o| o.query.is_some(), |t| !t.copies_schema, ONE_TABLE),
     rule("bad_rows", |o| o.bad_rows > 0, |t| !t.copies_schema, ONE_TABLE),
@@ -308,7 +308,7 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
     let Some(rule) = RULES.iter().find(|rule| (rule.is_set)(options) && !(rule.works)(&transfer)) else {
         return Ok(());
     };
-    let field = rule.option.split([':', ' ', '.']).next().unwrap_or_default();
+    let field = rule.option.split([':', ' ']).next().unwrap_or_default();
     let subject = match rule.option {
         "only plan" => "a dry run".to_owned(),
         "only verify" => "verification".to_owned(),
@@ -337,10 +337,13 @@ fn check_limits(limits: &Limits) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::definition;
 
-    /// Returns the option that a transfer is rejected for.
+    /// Returns the option that a transfer is rejected for. Options are given by their name or path.
     fn rejected(from: &str, to: &str, settings: &[(&str, &str)]) -> Option<String> {
-        let options = Options::parse(settings.iter().copied());
+        let find = |name: &str| definition::all().find(|option| option.name == name || option.path() == name);
+        let arguments = settings.iter().map(|&(name, value)| (find(name).unwrap(), value));
+        let options = definition::tree_from_arguments(arguments).and_then(|tree| Options::from_tree(&tree));
         options.and_then(|options| check(from, to, &options)).err().map(|error| error.option)
     }
 
@@ -349,12 +352,12 @@ mod tests {
         for (from, to, name, value) in [
             ("pg://a/t", "pg://b/t", "include", "*.csv"),
             ("pg://a/t", "pg://b/t", "mirror", "10"),
-            ("pg://a/t", "/out.csv", "rows", "merge"),
+            ("pg://a/t", "/out.csv", "rows.mode", "merge"),
             ("pg://a/t", "pg://b/t", "newer_by", "at"),
             ("pg://a/t", "pg://b/t", "mask", "mail"),
             ("pg://a/t", "/out.csv", "splits", "4"),
             ("pg://a/public.*", "mysql://b/*", "splits", "4"),
-            ("pg://a/public.*", "mysql://b/*", "rows", "merge"),
+            ("pg://a/public.*", "mysql://b/*", "rows.mode", "merge"),
             ("/in/", "/out/", "drop", "a"),
             ("/in/", "/out/", "id", "a"),
             ("/in/", "s3://c/b/", "take_over", "true"),
@@ -362,7 +365,7 @@ mod tests {
             ("/in/", "pipe:cat", "verify", "read_back"),
             ("mysql://a/t", "pg://b/t", "row_security", "true"),
             ("pg://a/t", "/out.parquet", "new_columns", "add"),
-            ("/in.csv", "solr://b/c", "rows", "append"),
+            ("/in.csv", "solr://b/c", "rows.mode", "append"),
             ("pg://a/t", "solr://b/c", "extract", "html"),
             ("es://a/i", "/out/", "generations", "3"),
             ("solr://a/c", "/out.ndjson", "drop", "a"),
@@ -375,7 +378,7 @@ mod tests {
 
     #[test]
     fn accepts_options_that_work_together() {
-        let incremental = [("rows", "merge"), ("newer_by", "at"), ("lookback", "3d")];
+        let incremental = [("rows.mode", "merge"), ("newer_by", "at"), ("lookback", "3d")];
         assert_eq!(rejected("pg://a/t", "mysql://b/t", &incremental), None);
         assert_eq!(rejected("/in/", "az://c/b/", &[("mirror", "10"), ("exclude", "*.tmp")]), None);
         assert_eq!(rejected("/in.csv", "pg://b/t", &[("csv.delimiter", ";")]), None);
@@ -384,15 +387,20 @@ mod tests {
 
     #[test]
     fn stream_needs_a_destination_that_keeps_its_rows_and_its_position() {
-        let merge = ("rows", "merge");
+        let merge = ("rows.mode", "merge");
         for (from, to, settings, expected) in [
             ("kafka://a/t", "/out/", &[("bad_rows", "1")][..], None),
-            ("kafka://a/t", "pg://b/t", &[], Some("rows")),
+            ("kafka://a/t", "pg://b/t", &[], Some("rows.mode")),
             ("kafka://a/t", "solr://b/c", &[merge], Some("to")),
             ("kafka://a/t", "pipe:cat", &[], Some("to")),
             ("kafka://a/t", "pg://b/t", &[merge, ("newer_by", "at")], Some("newer_by")),
-            ("pg://a/t", "kafka://b/t", &[], Some("rows")),
-            ("kafka://a/t", "mongodb://b/c", &[("rows", "append"), ("verify", "read_back")], Some("verify")),
+            ("pg://a/t", "kafka://b/t", &[], Some("rows.mode")),
+            (
+                "kafka://a/t",
+                "mongodb://b/c",
+                &[("rows.mode", "append"), ("verify", "read_back")],
+                Some("verify"),
+            ),
             ("kafka://a/t", "mongodb://b/c", &[merge, ("verify", "read_back")], None),
             ("mongodb://a/c", "es://b/i", &[merge, ("changes", "true")], None),
             ("mongodb://a/c", "/out/", &[("changes", "true")], Some("changes")),
@@ -414,7 +422,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_values() {
-        for (name, value) in [("include", "["), ("overwrite", "nevr"), ("mirror", "101"), ("colour", "red")] {
+        for (name, value) in [("include", "["), ("files.overwrite", "nevr"), ("files.mirror", "101")] {
             assert_eq!(rejected("/in/", "/out/", &[(name, value)]).as_deref(), Some(name));
         }
         let limits = [("min_size", "2"), ("max_size", "1")];

@@ -14,6 +14,8 @@ use crate::model::{RunOrigin, Writes};
 use crate::reason::EndReason;
 use crate::time::Millis;
 
+pub use berth_transfer_spec::document;
+
 pub use crate::model::Labels;
 
 /// The directory, relative to the working directory, that holds the spec of a transfer.
@@ -335,9 +337,4 @@ impl Program {
             Program::Fake { .. } => ExecutorKind::Fake,
         }
     }
-}
-
-/// Formats one `berth-transfer` setting as a line, escaping backslashes and line breaks.
-pub fn format_setting(name: &str, value: &str) -> String {
-    format!("{name} {}\n", value.replace('\\', "\\\\").replace('\n', "\\n").replace('\r', "\\r"))
 }

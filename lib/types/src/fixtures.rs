@@ -3,18 +3,27 @@
 
 use std::sync::Arc;
 
+use berth_transfer_spec::tree::Tree;
+
 use crate::assignment::{Labels, Launch, Limits, Program};
 use crate::blob::Digest;
 use crate::command::{ImageReport, Registration};
 use crate::id::{AttemptHandle, JournalId, RunId};
+use crate::job_spec::template::Template;
 use crate::job_spec::{
     Calendar, Container, ControlFlow, Count, ExecutorKind, FakeProgram, JobSpec, Metadata, OnDisconnect,
-    Overlap, Pattern, ProgramSpec, Recurrence, Replicas, Retry, RuntimeOptions, Schedule, ScheduleOwner,
-    SecurityOptions, ServiceSpec, TaskSpec, Tenancy, Trigger,
+    OptionTree, Overlap, Pattern, ProgramSpec, Recurrence, Replicas, Retry, RuntimeOptions, Schedule,
+    ScheduleOwner, SecurityOptions, ServiceSpec, TaskSpec, Tenancy, Trigger,
 };
 use crate::model::{ContainerRuntime, DEFAULT_TENANT, ExecutorStatus, ImageDigest, NodeFacts};
 use crate::time::window::{Grid, Offset, Size};
 use crate::time::{Millis, Timestamp};
+
+/// The options of a built-in task, from a JSON object whose strings are templates.
+pub fn test_options(json: &str) -> OptionTree {
+    let tree: Tree = serde_json::from_str(json).expect("the options are valid JSON");
+    tree.map_texts(|text| Template::parse(text).expect("the string is a valid template"))
+}
 
 /// A node with capacity for four [`test_task`]s.
 pub fn test_node(name: &str) -> Registration {

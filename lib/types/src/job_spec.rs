@@ -11,6 +11,7 @@ pub mod json;
 pub mod limits;
 mod metadata;
 mod notify;
+mod option_tree;
 mod params;
 mod placement;
 mod python;
@@ -36,7 +37,10 @@ use crate::resources::{CPU, MEMORY, NamedResources};
 use crate::time::Millis;
 
 pub use berth_transfer_spec::connection::fields::IN_ENVIRONMENT as CONNECTION_FIELDS;
-pub use builtin::{CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, OPTIONS_MAX, Transfer, Wait};
+pub use berth_transfer_spec::tree::Depth as OptionDepth;
+pub use builtin::{
+    CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, Inspection, OPTIONS_MAX, Transfer, Wait,
+};
 pub use control::{
     Approval, ApprovalTimeout, AwaitedRun, CALLED_BY_PATH, CONTROL_ARRAY_MAX, ChildJob, Control,
     JOINED_BY_PATH,
@@ -54,6 +58,7 @@ pub use group::{
 };
 pub use metadata::{Metadata, ParseSelectorError, Selector};
 pub use notify::{CHANNEL_PREFIX, CHANNELS_MAX, NotificationTrigger, Notify};
+pub use option_tree::{OptionTree, OptionValue};
 pub use params::{PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind, Values, params_error};
 pub use placement::{
     CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, Constraint, ConstraintOp, GANG_MAX, Permits, PlacementOptions,
@@ -500,11 +505,9 @@ impl TaskSpec {
             ProgramSpec::Python { args, .. } => args.iter().collect(),
             ProgramSpec::Container { image, command } => std::iter::once(image).chain(command).collect(),
             ProgramSpec::Fake(_) => Vec::new(),
-            ProgramSpec::Transfer(Transfer { from, to, options }) => {
-                [from, to].into_iter().chain(options.iter().map(|(_, value)| value)).collect()
-            }
+            ProgramSpec::Transfer(transfer) => transfer.templates().collect(),
             ProgramSpec::Wait(wait) => wait.conditions.iter().map(|condition| &condition.subject).collect(),
-            ProgramSpec::Remote(remote) => remote.settings.iter().map(|(_, value)| value).collect(),
+            ProgramSpec::Remote(remote) => remote.settings.texts().collect(),
             ProgramSpec::Sql(sql) => sql.statements.iter().collect(),
             ProgramSpec::Control(control) => control.templates(),
         };
@@ -547,9 +550,7 @@ impl TaskSpec {
             // Secrets are safe in the requests of a remote job, because those are stored in files that only
             // `berth-transfer` reads.
             ProgramSpec::Fake(_) | ProgramSpec::Remote(_) => false,
-            ProgramSpec::Transfer(Transfer { from, to, options }) => {
-                [from, to].into_iter().chain(options.iter().map(|(_, value)| value)).any(has_secret)
-            }
+            ProgramSpec::Transfer(transfer) => transfer.templates().any(has_secret),
             ProgramSpec::Wait(wait) => wait.conditions.iter().any(|condition| has_secret(&condition.subject)),
             ProgramSpec::Sql(sql) => sql.statements.iter().any(has_secret),
             ProgramSpec::Control(control) => control.templates().into_iter().any(has_secret),

@@ -4,6 +4,7 @@
 mod after;
 mod data;
 mod file;
+mod option_tree;
 mod params;
 mod program;
 mod schedule;

@@ -5,13 +5,14 @@ use berth_types::assignment::{
 };
 use berth_types::command::reply::Rejection;
 use berth_types::command::{AttemptReport, AttemptUpdate};
+use berth_types::fixtures::test_options;
 use berth_types::id::{AttemptHandle, RunId};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     AllowFailure, CatchUp, Condition, ConditionKind, Constraint, Container, ControlFlow, Count, Deadline,
-    Dst, ExecutorKind, FailureKind, FakeProgram, FileContent, JobSpec, Metadata, Missed, Network,
-    NotificationTrigger, Notify, OnDisconnect, Overlap, PackageIndex, Param, ParamKind, Pattern, Port,
-    Predicate, ProgramSpec, Python, PythonEntry, Recurrence, Remote, Retry, RuntimeOptions, Schedule,
+    Dst, ExecutorKind, FailureKind, FakeProgram, FileContent, Inspection, JobSpec, Metadata, Missed, Network,
+    NotificationTrigger, Notify, OnDisconnect, OptionValue, Overlap, PackageIndex, Param, ParamKind, Pattern,
+    Port, Predicate, ProgramSpec, Python, PythonEntry, Recurrence, Remote, Retry, RuntimeOptions, Schedule,
     SecurityOptions, Sql, TaskFile, TaskSpec, Tenancy, Transfer, Trigger, VolumeMount, Wait,
 };
 use berth_types::model::{ExecutorStatus, Isolation, NodeFacts, Progress, PublishedPort, RemoteJobState};
@@ -37,6 +38,11 @@ fn duration() -> impl Strategy<Value = Millis> {
 
 pub(crate) fn resources() -> impl Strategy<Value = NamedResources> {
     btree_map(prop_oneof![Just("cpu".to_owned()), Just("memory".to_owned()), name()], 0..1u64 << 40, 0..4)
+}
+
+fn inspection() -> impl Strategy<Value = Inspection> {
+    let verify = option::of("[a-f]{4}").prop_map(|data_version| Inspection::Verify { data_version });
+    prop_oneof![Just(Inspection::Plan), verify]
 }
 
 fn template() -> impl Strategy<Value = Template> {
@@ -86,7 +92,7 @@ fn program() -> impl Strategy<Value = ProgramSpec> {
         ),
         (template(), option::of(duration()), any::<bool>()).prop_map(|(subject, timeout, runs_anyway)| {
             let subject = Template::parse(&format!("https://h/{subject}")).expect("valid template");
-            let settings = vec![("status".to_owned(), "204".to_owned())];
+            let settings = test_options(r#"{"status": 204}"#);
             let condition = Condition { kind: ConditionKind::Http, subject, settings };
             let timeout = timeout.filter(|timeout| timeout.0 > 0);
             ProgramSpec::Wait(Wait {
@@ -98,27 +104,25 @@ fn program() -> impl Strategy<Value = ProgramSpec> {
             })
         }),
         template().prop_map(|value| {
-            let plain = |text: &str| Template::parse(text).expect("no variables");
-            let settings = [
-                ("submit", plain("https://h/{key}")),
-                ("headers", value),
-                ("status", plain("https://h/{id}")),
-                ("succeeded", plain("ok")),
-                ("failed", plain("dead\nlost")),
-                ("idempotent", plain("true")),
-            ];
-            let settings = settings.map(|(name, value)| (name.to_owned(), value));
-            ProgramSpec::Remote(Remote { settings: settings.into() })
+            let mut settings = test_options(
+                r#"{"submit": "https://h/{key}", "status": "https://h/{id}", "succeeded": ["ok"],
+                    "failed": ["dead", "lost"], "idempotent": true}"#,
+            );
+            settings.merge("headers", OptionValue::List(vec![OptionValue::Text(value)]));
+            ProgramSpec::Remote(Remote { settings })
         }),
         any::<bool>().prop_map(|transaction| {
             let statements = vec![Template::parse("SELECT ${run.id}").expect("a known variable")];
             ProgramSpec::Sql(Sql { connection: "crm".to_owned(), statements, transaction })
         }),
-        ("[a-z]{1,9}", template()).prop_map(|(name, value)| {
+        ("[a-z]{1,9}", template(), option::of(inspection())).prop_map(|(name, value, only)| {
             let location = |text: &str| Template::parse(text).expect("no variables");
             let from = location(&format!("pg://crm/{name}"));
             let to = location(&format!("az://{name}/raw/x/"));
-            ProgramSpec::Transfer(Transfer { from, to, options: vec![("query".to_owned(), value)] })
+            let mut options =
+                test_options(r#"{"rows": {"lookup": [{"from": "/a.csv", "by": "b", "take": ["c"]}]}}"#);
+            options.merge("rows", OptionValue::entry("query", OptionValue::Text(value)));
+            ProgramSpec::Transfer(Transfer { from, to, options, only })
         }),
     ]
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::{Gauge, Registry};
 use berth_daemon::tasks::{OnFailure, Tasks};
-use berth_types::assignment::format_setting;
+use berth_transfer_spec::document::{Document, Transfer, Tree, Value};
 use berth_types::command::Command;
 use berth_types::model::BackupSeries;
 use berth_types::time::{Millis, Timestamp};
@@ -241,11 +241,13 @@ fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Resul
     // A transfer that has outlived a killed server must never find a partial file.
     fs::rename(path, dir.join(&from).join(FILE_NAME))?;
 
-    let generations =
-        if backup.missing_blobs() == 0 { config.generations } else { GENERATIONS_MAX }.to_string();
-    let spec =
-        [("from", &*from), ("to", &*config.to), ("generations", &*generations), ("verify", "read_back")];
-    fs::write(dir.join("order"), spec.map(|(name, value)| format_setting(name, value)).concat())?;
+    let generations = if backup.missing_blobs() == 0 { config.generations } else { GENERATIONS_MAX };
+    let options = Tree::from_iter([
+        ("verify", Value::Text("read_back".to_owned())),
+        ("backup", Value::entry("generations", Value::Number(generations.into()))),
+    ]);
+    let document = Document::Transfer(Transfer { options, ..Transfer::new(&from, &config.to) });
+    fs::write(dir.join(Document::FILE), document.to_json())?;
     if let Some(Connection { name, file }) = &config.connection {
         symlink(file, dir.join(format!("{name}.connection")))?;
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use berth_client::Error;
 use berth_durable::write_private_file;
 use berth_spec::escape;
+use berth_transfer_spec::document::{Document, Subject, Wait};
 use berth_types::job_spec::CONNECTION_PREFIX;
 use berth_types::name::NameKind;
 use clap::{Subcommand, ValueEnum};
@@ -222,7 +223,8 @@ async fn test(session: &Session, name: &str, host_network: bool, owner: &Owner) 
     let result = if owner.local {
         let dir = tempfile::Builder::new().prefix("berth-test-").tempdir()?;
         link_connection(name, None, dir.path())?;
-        write_private_file(&dir.path().join("wait"), format!("until 1\nconnection {name}\n").as_bytes())?;
+        let document = Document::Wait(Wait::once(Subject::Connection(name.to_owned())));
+        write_private_file(&dir.path().join(Document::FILE), document.to_json().as_bytes())?;
         let result = Command::new(transfer_program::require()?).arg(dir.path()).status()?;
         if result.success() { Exit::Ok } else { Exit::Unavailable }
     } else {

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use berth_client::api;
 use berth_shim::progress::{Tracker, Update};
-use berth_types::assignment::format_setting;
+use berth_transfer_spec::document::{Mode, Transfer};
+use berth_transfer_spec::tree;
 use clap::{ArgGroup, Args};
 use serde_json::Value;
 
@@ -52,19 +53,24 @@ pub(crate) struct Cp {
 }
 
 impl Cp {
-    fn transfer_spec(&self) -> String {
-        let mut spec = format_setting("from", &self.from) + &format_setting("to", &self.to);
-        spec.extend(self.settings.0.iter().map(|(name, value)| format_setting(name, value)));
-        spec.extend(
-            self.mask_key_file.iter().map(|path| format_setting("mask_key", &path.to_string_lossy())),
-        );
-        spec.extend(self.dry_run.then(|| format_setting("only", "plan")));
-        spec.extend(self.verify.then(|| format_setting("only", "verify")));
-        spec
+    fn transfer(&self) -> Result<Transfer, Failure> {
+        let mut options = self.settings.to_tree().map_err(|error| Failure::usage(error.message))?;
+        if let Some(path) = &self.mask_key_file {
+            let name = tree::Value::Text(path.to_string_lossy().into_owned());
+            options.merge("rows", tree::Value::entry("mask_key", name));
+        }
+
+        let mut transfer = Transfer { options, ..Transfer::new(&self.from, &self.to) };
+        if self.dry_run {
+            transfer.attempt.mode = Mode::Plan;
+        } else if self.verify {
+            transfer.attempt.mode = Mode::Verify;
+        }
+        Ok(transfer)
     }
 
     pub(crate) fn run(self, session: &Session) -> Result<Exit, Failure> {
-        let dir = create_spec_dir(&self.transfer_spec(), &[&self.from, &self.to])?;
+        let dir = create_spec_dir(self.transfer()?, &[&self.from, &self.to])?;
         if let Some(path) = &self.mask_key_file {
             let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", path.display()));
             std::os::unix::fs::symlink(
@@ -127,36 +133,58 @@ fn progress(tracker: &Tracker) -> api::Progress {
 #[cfg(test)]
 mod tests {
     use clap::{Args as _, FromArgMatches as _};
+    use serde_json::json;
 
     use super::*;
 
-    fn transfer_spec(flags: &str) -> Result<String, clap::Error> {
-        let arguments = ["cp", "a\\b/", "az://lake/x/"].into_iter().chain(flags.split_whitespace());
-        let matches = Cp::augment_args(clap::Command::new("cp")).try_get_matches_from(arguments)?;
-        Ok(Cp::from_arg_matches(&matches)?.transfer_spec())
+    fn transfer(flags: &str) -> Option<Transfer> {
+        let arguments = ["cp", "a/", "az://lake/x/"].into_iter().chain(flags.split_whitespace());
+        let matches = Cp::augment_args(clap::Command::new("cp")).try_get_matches_from(arguments).ok()?;
+        Cp::from_arg_matches(&matches).ok()?.transfer().ok()
     }
 
     #[test]
-    fn flags_become_settings() {
-        for (flags, settings) in [
-            ("", ""),
-            ("--include *.gz --exact --no-overwrite", "include *.gz\nexact true\noverwrite never\n"),
-            ("--max-rate 1Mi --older-than 2s", "max_rate 1048576\nolder_than 2000\n"),
-            ("--restore", "restore latest\n"),
-            ("--restore=2026-01-31 --dry-run", "restore 2026-01-31\nonly plan\n"),
-            ("--extract html", "extract html\n"),
-            ("--merge --extract a=html --extract b=html", "rows merge\nextract a=html\nextract b=html\n"),
-            ("--csv-header false --csv-columns a,b", "csv.header false\ncsv.columns a\ncsv.columns b\n"),
-            ("--mask a --mask-key-file key", "mask a\nmask_key key\n"),
+    fn flags_become_options() {
+        for (flags, options) in [
+            ("", json!({})),
+            ("--include *.gz --exact", json!({ "include": ["*.gz"], "exact": true })),
+            ("--max-rate 1Mi", json!({ "max_rate": 1_048_576 })),
+            (
+                "--no-overwrite --older-than 2s",
+                json!({ "files": { "overwrite": "never", "older_than": 2000 } }),
+            ),
+            ("--restore", json!({ "backup": { "restore": "latest" } })),
+            ("--restore=2026-01-31 --dry-run", json!({ "backup": { "restore": "2026-01-31" } })),
+            ("--extract html", json!({ "files": { "extract": "html" } })),
+            (
+                "--merge --extract a=html --extract b=html",
+                json!({ "rows": { "mode": "merge", "extract": { "a": "html", "b": "html" } } }),
+            ),
+            (
+                "--csv-header false --csv-columns a,b",
+                json!({ "csv": { "header": false, "columns": ["a", "b"] } }),
+            ),
+            ("--mask a --mask-key-file key", json!({ "rows": { "mask": ["a"], "mask_key": "key" } })),
         ] {
-            assert_eq!(transfer_spec(flags).unwrap(), format!("from a\\\\b/\nto az://lake/x/\n{settings}"));
+            assert_eq!(json!(transfer(flags).unwrap().options), options, "{flags}");
+        }
+
+        for (flags, mode) in [("", Mode::Copy), ("--dry-run", Mode::Plan), ("--verify", Mode::Verify)] {
+            assert_eq!(transfer(flags).unwrap().attempt.mode, mode);
         }
     }
 
     #[test]
     fn rejects_invalid_flags() {
-        for flags in ["--merge --append", "--mirror 101", "--new-columns drop", "--mask a"] {
-            assert!(transfer_spec(flags).is_err(), "{flags}");
+        for flags in [
+            "--merge --append",
+            "--mirror 101",
+            "--new-columns drop",
+            "--mask a",
+            "--rename a",
+            "--add a=1 --add a=2",
+        ] {
+            assert!(transfer(flags).is_none(), "{flags}");
         }
     }
 }

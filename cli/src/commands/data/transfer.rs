@@ -2,8 +2,8 @@
 
 use berth_client::api::TaskView;
 use berth_client::{Client, JobSpec, TaskFilter};
-use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{Count, ProgramSpec, TaskSpec, Trigger};
+use berth_transfer_spec::document::Mode;
+use berth_types::job_spec::{Count, Inspection, ProgramSpec, TaskSpec, Trigger};
 use berth_types::name::{NAME_MAX, pluralize};
 use berth_types::time::Timestamp;
 use clap::Subcommand;
@@ -64,7 +64,7 @@ impl Transfer {
                     }
                     Target::Registered { tenant, name } => fetch_spec(&client, tenant, name).await?,
                 };
-                let spec = read_only_transfers(session, spec, "plan", |_| None)?;
+                let spec = read_only_transfers(session, spec, "plan", |_| Inspection::Plan)?;
                 Box::pin(one_off_job::run_once(session, &client, spec, |submit| submit, None)).await
             }
             Transfer::Verify { run } => {
@@ -82,7 +82,8 @@ impl Transfer {
                     // The run has been compacted and no longer has its spec, so use the job's current spec.
                     None => fetch_spec(&client, &run.tenant, &run.job).await?,
                 };
-                let spec = read_only_transfers(session, spec, "verify", data_version)?;
+                let verify = |name: &str| Inspection::Verify { data_version: data_version(name) };
+                let spec = read_only_transfers(session, spec, "verify", verify)?;
                 let configure = |mut submit: berth_client::Submit| {
                     for (name, value) in &run.params {
                         submit = submit.param(name, value);
@@ -97,7 +98,7 @@ impl Transfer {
 
 /// Lists a store, using the local user's connections.
 fn list(session: &Session, location: &str) -> Result<Exit, Failure> {
-    let files = transfer_program::list(location, "list")?;
+    let files = transfer_program::list(location, Mode::List)?;
     let number = |file: &Value, name: &str| file[name].as_u64();
     let bytes = files.iter().filter_map(|file| number(file, "size")).sum::<u64>();
     let table = || {
@@ -114,7 +115,7 @@ fn list(session: &Session, location: &str) -> Result<Exit, Failure> {
 
 /// Lists the generations of a backup, using the local user's connections.
 fn generations(session: &Session, location: &str) -> Result<Exit, Failure> {
-    let generations = transfer_program::list(location, "generations")?;
+    let generations = transfer_program::list(location, Mode::Generations)?;
     let table = || {
         let mut table = Table::new(["GENERATION", "TIME", "FILES", "SIZE", "STATE"]).right([2, 3]);
         for generation in &generations {
@@ -138,13 +139,13 @@ async fn fetch_spec(client: &Client, tenant: &str, name: &str) -> Result<JobSpec
     registered_spec(&job)?.ok_or_else(gone)
 }
 
-/// Returns a copy of the job with only its transfer tasks, switched to the read-only `mode`. `data_version`
-/// looks up the data version that a task reported in an earlier run.
+/// Returns a copy of the job with only its transfer tasks, switched to the read-only `mode`. `inspection`
+/// returns what the task with a given name does instead.
 fn read_only_transfers(
     session: &Session,
     spec: JobSpec,
     mode: &str,
-    data_version: impl Fn(&str) -> Option<String>,
+    inspection: impl Fn(&str) -> Inspection,
 ) -> Result<JobSpec, Failure> {
     let mut tasks: Vec<TaskSpec> = Vec::new();
     for mut task in spec.tasks {
@@ -155,10 +156,7 @@ fn read_only_transfers(
                 format!("transfer `{}` depends on outputs of other tasks, which have not run", task.name);
             return Err(Failure::other(message));
         }
-        transfer.options.push(("only".to_owned(), Template::literal(mode)));
-        if let Some(data_version) = data_version(&task.name) {
-            transfer.options.push(("data_version".to_owned(), Template::literal(data_version)));
-        }
+        transfer.only = Some(inspection(&task.name));
         if let Err(error) = transfer.check_options() {
             session.output.warn(&format!("skipping task `{}`: {error}", task.name));
             continue;

@@ -165,8 +165,12 @@ mod tests {
 
     #[test]
     fn archive_file_is_copied_at_the_shards_rate_and_without_filters() {
-        let options =
-            Options { rate: 64, shard: Shard::parse("0/2"), exclude: vec!["*".into()], ..Options::default() };
+        let options = Options {
+            rate: 64,
+            shard: Some(Shard { index: 0, count: 2 }),
+            exclude: vec!["*".into()],
+            ..Options::default()
+        };
         let options = unfiltered(&TransferSpec { options, ..TransferSpec::default() }).options;
         assert_eq!(options, Options { rate: 32, ..Options::default() });
     }

@@ -28,9 +28,8 @@ impl Client {
         defaults: &[(&'static str, &'static str)],
     ) -> Result<Client, Error> {
         let mut headers = HeaderMap::new();
-        for line in settings.get("headers").unwrap_or_default().lines().filter(|line| !line.trim().is_empty())
-        {
-            let (name, value) = parse_header(line)
+        for line in settings.lines(&settings.options.headers)? {
+            let (name, value) = parse_header(&line)
                 .ok_or_else(|| Error::invalid("invalid header; use the form `Name: value`"))?;
             headers.append(name, value);
         }
@@ -38,7 +37,8 @@ impl Client {
         for (name, value) in json.iter().chain(defaults) {
             headers.entry(*name).or_insert(HeaderValue::from_static(value));
         }
-        Ok(Client { http: OneShot::new(settings.get("ca"))?, headers, follows_other_servers: false })
+        let ca = settings.get(&settings.options.ca)?;
+        Ok(Client { http: OneShot::new(ca.as_deref())?, headers, follows_other_servers: false })
     }
 
     /// Allows redirects to other servers, which then receive the headers. They still cannot leave TLS.

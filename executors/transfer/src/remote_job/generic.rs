@@ -84,23 +84,26 @@ impl Request {
 
 impl Generic {
     pub(super) fn new(settings: &Settings) -> Result<Generic, Error> {
-        let body = |name| settings.get(name).unwrap_or_default();
-        let optional = |name, method, body| settings.get(name).map(|text| Request::parse(text, method, body));
-        let lines =
-            |name| Ok::<_, Error>(settings.require(name)?.lines().map(|line| line.trim().into()).collect());
+        let options = &settings.options;
+        let body = settings.get(&options.body)?.unwrap_or_default();
+        let find_body = settings.get(&options.find_body)?.unwrap_or_default();
+        let cancel_body = settings.get(&options.cancel_body)?.unwrap_or_default();
+        let find = settings.get(&options.find)?;
+        let cancel = settings.get(&options.cancel)?;
+
         Ok(Generic {
             client: Client::new(settings, &[])?,
-            key: settings.key()?.to_owned(),
-            submit: Request::parse(settings.require("submit")?, Method::POST, body("body"))?,
-            status: Request::parse(settings.require("status")?, Method::GET, "")?,
-            find: optional("find", Method::GET, body("find_body")).transpose()?,
-            cancel: optional("cancel", Method::DELETE, body("cancel_body")).transpose()?,
-            id: settings.get("id").unwrap_or("id").to_owned(),
-            state: settings.get("state").unwrap_or("state").to_owned(),
-            progress: settings.get("progress").map(str::to_owned),
-            next_page: settings.get("next_page").map(str::to_owned),
-            succeeded: lines("succeeded")?,
-            failed: lines("failed")?,
+            key: settings.key().to_owned(),
+            submit: Request::parse(&settings.require("submit", &options.submit)?, Method::POST, &body)?,
+            status: Request::parse(&settings.require("status", &options.status)?, Method::GET, "")?,
+            find: find.map(|text| Request::parse(&text, Method::GET, &find_body)).transpose()?,
+            cancel: cancel.map(|text| Request::parse(&text, Method::DELETE, &cancel_body)).transpose()?,
+            id: settings.get(&options.id)?.unwrap_or_else(|| "id".to_owned()),
+            state: settings.get(&options.state)?.unwrap_or_else(|| "state".to_owned()),
+            progress: settings.get(&options.progress)?,
+            next_page: settings.get(&options.next_page)?,
+            succeeded: settings.lines(&options.succeeded)?,
+            failed: settings.lines(&options.failed)?,
             status_shows_key: Cell::new(false),
         })
     }

@@ -21,14 +21,14 @@ pub(super) struct Livy {
 
 impl Livy {
     pub(super) fn new(settings: &Settings) -> Result<Livy, Error> {
-        let key = settings.key()?;
+        let key = settings.key();
         let mut body = settings.json_body()?;
         if body.insert("name".to_owned(), key.into()).is_some_and(|name| name != key) {
             return Err(Error::invalid(
                 "`body` cannot set `name`, because Berth identifies the batch by its name; remove it",
             ));
         }
-        let url = BaseUrl::new(settings.require("url")?, "/batches");
+        let url = BaseUrl::new(&settings.require("url", &settings.options.url)?, "/batches");
         Ok(Livy {
             // Livy's protection against cross-site request forgery requires this header.
             client: Client::new(settings, &[("x-requested-by", "berth")])?,

@@ -25,7 +25,7 @@ pub(super) struct Yarn {
 
 impl Yarn {
     pub(super) fn new(settings: &Settings) -> Result<Yarn, Error> {
-        let key = settings.key()?;
+        let key = settings.key();
         let mut body = settings.json_body()?;
         if body.contains_key("application-id") {
             return Err(Error::invalid(
@@ -43,7 +43,7 @@ impl Yarn {
         Ok(Yarn {
             // A standby ResourceManager redirects to the active one.
             client: client.following_other_servers(),
-            url: BaseUrl::new(settings.require("url")?, "/ws/v1/cluster"),
+            url: BaseUrl::new(&settings.require("url", &settings.options.url)?, "/ws/v1/cluster"),
             key: key.to_owned(),
             body,
             allocated_id: OnceCell::new(),

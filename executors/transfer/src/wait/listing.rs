@@ -27,12 +27,8 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    pub(super) fn new(location: &str) -> Listing {
-        Listing { location: location.to_owned(), ..Listing::default() }
-    }
-
-    pub(super) fn add_known(&mut self, hashes: &str) {
-        self.known.extend(hashes.split(' ').filter_map(|hash| u64::from_str_radix(hash, 16).ok()));
+    pub(super) fn new(location: String, known: Vec<u64>) -> Listing {
+        Listing { location, known: BTreeSet::from_iter(known), ..Listing::default() }
     }
 
     pub(super) fn report(&self) -> &str {
@@ -101,7 +97,7 @@ mod tests {
     fn reports_file_once_stable_and_again_after_change() {
         let home = tempfile::tempdir().unwrap();
         let file = home.path().join("a.csv");
-        let mut listing = Listing::new(&format!("{}/*.csv", home.path().display()));
+        let mut listing = Listing::new(format!("{}/*.csv", home.path().display()), Vec::new());
         let finds = |listing: &mut Listing| listing.poll(home.path()).unwrap().is_none();
         fs::write(home.path().join("other.txt"), "").unwrap();
         for text in ["1", "12"] {
@@ -112,13 +108,13 @@ mod tests {
         let report = listing.report().to_owned();
         let (hash, uri) = report.trim().strip_prefix("file=").unwrap().split_once(' ').unwrap();
         assert_eq!(Path::new(uri), file);
-        listing.add_known(hash);
+        listing.known.insert(u64::from_str_radix(hash, 16).unwrap());
         assert!(!finds(&mut listing));
         fs::write(&file, "123").unwrap();
         assert!(!finds(&mut listing) && finds(&mut listing));
         assert!(!listing.report().contains("gone="));
 
-        (0..=MAX_FILES).for_each(|number| listing.add_known(&format!("{number:x}")));
+        listing.known.extend(0..=MAX_FILES as u64);
         assert!(finds(&mut listing));
         assert_eq!(listing.report().matches("gone=").count(), 2);
     }

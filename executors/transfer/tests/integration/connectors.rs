@@ -104,9 +104,13 @@ impl Fixture {
 
     /// Prepares a transfer. Connectors in the workspace and the example are on its `PATH`.
     fn command(&self, from: &str, to: &str, options: &str) -> Result<Command> {
+        self.with_connectors(self.workspace.command(&format!("from {from}\nto {to}\n{options}"))?)
+    }
+
+    /// Puts the custom connectors on a command's `PATH`.
+    fn with_connectors(&self, mut command: Command) -> Result<Command> {
         let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/connector");
         let path = format!("{}:{example}:{}", self.workspace.dir().display(), env::var("PATH")?);
-        let mut command = self.workspace.command(&format!("from {from}\nto {to}\n{options}"))?;
         command.env("PATH", path);
         Ok(command)
     }

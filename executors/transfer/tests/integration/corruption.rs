@@ -9,10 +9,11 @@ use std::{fs, thread};
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use berth_transfer_spec::document::{Document, Transfer};
 use md5::{Digest, Md5};
 use tempfile::TempDir;
 
-use crate::support::{Azurite, FakeGcs, ObjectStore, SeaweedFs, Server};
+use crate::support::{Azurite, FakeGcs, ObjectStore, SeaweedFs, Server, documents};
 
 const SIZES: [usize; 2] = [16 << 10, 20 << 20];
 const ALWAYS: u32 = u32::MAX;
@@ -70,7 +71,7 @@ impl CorruptingProxy {
     /// Runs a transfer and returns its stderr.
     fn copy(&self, from: &str, to: &str, corruptions: u32) -> Result<String> {
         *self.corruptions.lock().unwrap_or_else(PoisonError::into_inner) = corruptions;
-        fs::write(self.home.path().join("order"), format!("from {from}\nto {to}\n"))?;
+        documents::write(self.home.path(), &Document::Transfer(Transfer::new(from, to)))?;
         let mut program = Command::new(env!("CARGO_BIN_EXE_berth-transfer"));
         Ok(String::from_utf8(program.arg(self.home.path()).env("BERTH_TASK", "t").output()?.stderr)?)
     }

@@ -9,9 +9,10 @@ use std::process::Command;
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use berth_transfer_spec::document::{Document, Subject, Wait};
+use serde_json::{Value, json};
 
-use crate::support::{Run, Workspace};
+use crate::support::{Run, Workspace, documents};
 
 /// Runs the binary on a spec directory. Returns its exit code and last progress message.
 fn run(dir: &Path) -> Result<(i32, Value)> {
@@ -41,7 +42,7 @@ fn transfer_reports_summary() -> Result<()> {
     fs::create_dir_all(home.path().join("in"))?;
     fs::create_dir(&dir)?;
     let expect_status = |spec: &str, code: i32, expected: &str| -> Result<()> {
-        fs::write(dir.join("order"), spec)?;
+        documents::write(&dir, &documents::transfer(spec)?)?;
         let (status, message) = run(&dir)?;
         let note = message["note"].as_str().unwrap_or_default();
         ensure!(
@@ -73,8 +74,9 @@ fn transfer_reports_summary() -> Result<()> {
 fn wait_reports_outcome() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("file");
-    let expect_status = |more: &str, code: i32, expected: &str| -> Result<()> {
-        fs::write(dir.path().join("wait"), format!("until 1\n{more}exists {}\n", file.display()))?;
+    let expect_status = |runs_anyway: bool, code: i32, expected: &str| -> Result<()> {
+        let wait = Wait { runs_anyway, ..Wait::once(Subject::Exists(file.display().to_string())) };
+        documents::write(dir.path(), &Document::Wait(wait))?;
         let (status, message) = run(dir.path())?;
         ensure!(
             status == code && message["note"].as_str().is_some_and(|note| note.contains(expected)),
@@ -82,10 +84,10 @@ fn wait_reports_outcome() -> Result<()> {
         );
         Ok(())
     };
-    expect_status("", 80, "does not exist yet")?;
-    expect_status("on_timeout run\n", 0, "continuing anyway")?;
+    expect_status(false, 80, "does not exist yet")?;
+    expect_status(true, 0, "continuing anyway")?;
     fs::write(&file, "")?;
-    expect_status("", 0, "all conditions are met")
+    expect_status(false, 0, "all conditions are met")
 }
 
 #[test]
@@ -104,14 +106,10 @@ fn remote_job_reports_final_state() -> Result<()> {
         }
     });
     let dir = tempfile::tempdir()?;
-    let settings = dir.path().join("remote");
-    fs::create_dir(&settings)?;
     let url = format!("http://{address}/");
-    for (name, text) in
-        [("key", "k"), ("submit", &url), ("status", &url), ("succeeded", "DONE"), ("failed", "KILLED")]
-    {
-        fs::write(settings.join(name), text)?;
-    }
+    let options = json!({ "submit": url, "status": url, "succeeded": ["DONE"], "failed": ["KILLED"] });
+    let document = json!({ "remote": { "options": options, "attempt": { "key": "k" } } });
+    fs::write(dir.path().join(Document::FILE), document.to_string())?;
     let (status, message) = run(dir.path())?;
     ensure!(status == 1 && message["note"] == "job 7 finished: KILLED", "{status}, {message}");
     Ok(())
@@ -120,9 +118,10 @@ fn remote_job_reports_final_state() -> Result<()> {
 #[test]
 fn hints_about_the_sandbox_do_not_depend_on_the_wording_of_an_error() -> Result<()> {
     let workspace = Workspace::new()?;
-    let run_as_task = |spec: &str| Run::of(workspace.command(spec)?.env("BERTH_TASK", "copy"));
-    run_as_task("from log: HTTP 403\nto out/\n")?.expect(66, "`host_paths`")?;
-    workspace.write("spec/wait", "until 1\ntcp 127.0.0.1:1\n")?;
-    run_as_task("")?.expect(80, "`network: host`")?;
+    let run_as_task =
+        |document: Document| Run::of(workspace.command_for(&document)?.env("BERTH_TASK", "copy"));
+    run_as_task(documents::transfer("from log: HTTP 403\nto out/\n")?)?.expect(66, "`host_paths`")?;
+    let wait = Wait::once(Subject::Tcp("127.0.0.1:1".to_owned()));
+    run_as_task(Document::Wait(wait))?.expect(80, "`network: host`")?;
     Ok(())
 }

@@ -5,26 +5,34 @@ use std::fs;
 use std::process::Stdio;
 
 use anyhow::{Result, ensure};
+use berth_transfer_spec::document;
 
-use crate::support::{AzureAccount, Azurite, ObjectStore as _, Workspace, wait_for};
+use crate::support::{AzureAccount, Azurite, ObjectStore as _, Workspace, documents, wait_for};
 
 /// A queue, and the state that the servers keep for its job.
 struct Queue<'a> {
     account: &'a AzureAccount,
     name: &'static str,
     workspace: Workspace,
-    settings: &'static str,
+    base64: bool,
     checkpoint: String,
     /// The data of the accepted events, by ID.
     events: BTreeMap<String, String>,
 }
 
 impl<'a> Queue<'a> {
-    fn create(account: &'a AzureAccount, name: &'static str, settings: &'static str) -> Result<Queue<'a>> {
+    fn create(account: &'a AzureAccount, name: &'static str) -> Result<Queue<'a>> {
         account.request("PUT", name, &[], &[])?.ensure_success()?;
         let workspace = Workspace::new()?;
         workspace.connect("acme", &account.connection())?;
-        Ok(Queue { account, name, workspace, settings, checkpoint: String::new(), events: BTreeMap::new() })
+        Ok(Queue {
+            account,
+            name,
+            workspace,
+            base64: false,
+            checkpoint: String::new(),
+            events: BTreeMap::new(),
+        })
     }
 
     fn send(&self, text: &str) -> Result<()> {
@@ -41,12 +49,9 @@ impl<'a> Queue<'a> {
 
     /// Returns a command that polls once, and writes its outputs to the file `report`.
     fn poller(&self) -> Result<std::process::Command> {
-        let Queue { name, settings, checkpoint, .. } = self;
-        let checkpoint = checkpoint.replace('\\', "\\\\");
-        let conditions =
-            format!("until 1\nmessages azqueue://acme/{name}\n{settings}checkpoint {checkpoint}\n");
-        self.workspace.write("spec/wait", conditions)?;
-        let mut command = self.workspace.command("")?;
+        let queue =
+            document::Queue { location: format!("azqueue://acme/{}", self.name), base64: self.base64 };
+        let mut command = self.workspace.command_for(&documents::queue_poll(queue, &self.checkpoint))?;
         command.env("BERTH_OUTPUT", self.workspace.write("report", "")?);
         Ok(command)
     }
@@ -77,7 +82,7 @@ impl<'a> Queue<'a> {
 #[test]
 fn deletes_a_message_only_after_its_event_was_accepted() -> Result<()> {
     let Some(azurite) = Azurite::start_queues()? else { return Ok(()) };
-    let mut queue = Queue::create(azurite.account(), "orders", "")?;
+    let mut queue = Queue::create(azurite.account(), "orders")?;
     queue.workspace.test_connection("acme")?.expect(0, "")?;
     let sent: Vec<String> = (0..80).map(|n| format!("{n:02}{}", "x".repeat(n * 50))).collect();
     for (round, messages) in sent.chunks(4).enumerate() {
@@ -98,7 +103,8 @@ fn deletes_a_message_only_after_its_event_was_accepted() -> Result<()> {
 #[test]
 fn decodes_base64_and_moves_unusable_messages_to_the_poison_queue() -> Result<()> {
     let Some(azurite) = Azurite::start_queues()? else { return Ok(()) };
-    let mut queue = Queue::create(azurite.account(), "orders", "encoding base64\n")?;
+    let mut queue = Queue::create(azurite.account(), "orders")?;
+    queue.base64 = true;
     let unusable = ["eHh4".repeat(2000), "a &lt; b &amp; c".to_owned(), "/w==".to_owned(), "AA==".to_owned()];
     unusable.iter().try_for_each(|text| queue.send(text))?;
     queue.send("ewoiw6kiOiAxfQ==")?;
@@ -117,7 +123,7 @@ fn decodes_base64_and_moves_unusable_messages_to_the_poison_queue() -> Result<()
 #[test]
 fn moves_a_message_that_the_servers_rejected_to_the_poison_queue() -> Result<()> {
     let Some(azurite) = Azurite::start_queues()? else { return Ok(()) };
-    let mut queue = Queue::create(azurite.account(), "orders", "")?;
+    let mut queue = Queue::create(azurite.account(), "orders")?;
     ["first", "old secret"].iter().try_for_each(|text| queue.send(text))?;
     queue.poll()?;
     let rejected = queue.events.iter().filter(|(_, data)| *data == "old secret").map(|(id, _)| id.clone());

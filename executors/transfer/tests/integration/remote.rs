@@ -7,15 +7,17 @@ mod livy;
 mod service;
 mod yarn;
 
+use std::cell::RefCell;
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context as _, Result, ensure};
+use berth_transfer_spec::document::Document;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::{Run, Workspace, stdout_of, wait_for};
 
@@ -34,29 +36,44 @@ fn get_json(url: &str) -> Result<Value> {
 }
 
 /// A remote task, with the settings that the servers would give to its attempts.
-struct Task(Workspace);
+struct Task {
+    workspace: Workspace,
+    remote: RefCell<Value>,
+}
 
 impl Task {
     fn new(key: &str, settings: &[(&str, &str)]) -> Result<Task> {
-        let task = Task(Workspace::new()?);
-        for (name, value) in [("key", key), ("every", "100")].iter().chain(settings) {
+        let remote = json!({ "options": { "every": 100 }, "attempt": { "key": key } });
+        let task = Task { workspace: Workspace::new()?, remote: RefCell::new(remote) };
+        for (name, value) in settings {
             task.set(name, value)?;
         }
         Ok(task)
     }
 
     fn set(&self, name: &str, value: &str) -> Result<()> {
-        self.0.write(format!("spec/remote/{name}"), value).map(drop)
+        let mut remote = self.remote.borrow_mut();
+        match name {
+            "submitted" | "inherited" => remote["attempt"][name] = Value::Bool(value.parse()?),
+            "headers" | "succeeded" | "failed" => remote["options"][name] = json!([value]),
+            _ => remote["options"][name] = json!(value),
+        }
+        Ok(())
+    }
+
+    fn command(&self) -> Result<Command> {
+        let remote = serde_json::from_value(self.remote.borrow().clone())?;
+        self.workspace.command_for(&Document::Remote(remote))
     }
 
     /// Runs an attempt to its end.
     fn run(&self) -> Result<Run> {
-        Run::of(&mut self.0.command("")?)
+        Run::of(&mut self.command()?)
     }
 
     /// Creates the progress socket, or replaces it.
     fn listen(&self) -> Result<UnixDatagram> {
-        let address = self.0.path("progress");
+        let address = self.workspace.path("progress");
         let _ = fs::remove_file(&address);
         let socket = UnixDatagram::bind(&address)?;
         socket.set_nonblocking(true)?;
@@ -66,8 +83,8 @@ impl Task {
     /// Starts an attempt, and waits until a progress update contains `text`.
     fn start(&self, text: &str) -> Result<Attempt> {
         let socket = self.listen()?;
-        let mut command = self.0.command("")?;
-        command.env("BERTH_SOCK", self.0.path("progress"));
+        let mut command = self.command()?;
+        command.env("BERTH_SOCK", self.workspace.path("progress"));
         let mut attempt = Attempt(command.stderr(Stdio::piped()).spawn()?);
         let is_running = wait_for(text, || {
             if has_received(&socket, text) {

@@ -14,6 +14,7 @@
 mod azurite;
 mod certificates;
 mod client;
+pub(crate) mod documents;
 mod gcs;
 mod seaweedfs;
 mod server;

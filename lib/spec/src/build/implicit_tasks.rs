@@ -87,9 +87,11 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
 /// Sets the default timeout for postconditions. They must hold as soon as the task exits, so the timeout
 /// allows a single poll, or just enough polls to satisfy `stable_for`.
 fn with_default_timeout(wait: Wait) -> Wait {
-    let settings = wait.conditions.iter().flat_map(|condition| &condition.settings);
-    let stable =
-        settings.filter(|(name, _)| name == "stable_for").filter_map(|(_, ms)| ms.parse::<u64>().ok()).max();
+    let stable = wait
+        .conditions
+        .iter()
+        .filter_map(|condition| condition.settings.get("stable_for")?.as_number())
+        .max();
     let timeout = Millis(stable.map_or(1, |ms| ms + 2 * wait.every.0));
     Wait { timeout: wait.timeout.or(Some(timeout)), ..wait }
 }

@@ -1,7 +1,9 @@
 //! Values of the built-in task types: locations, waits, SQL statements and remote jobs.
 
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{CONDITIONS_MAX, Condition, ConditionKind, Remote, Sql, Transfer, Wait};
+use berth_types::job_spec::{
+    CONDITIONS_MAX, Condition, ConditionKind, OptionTree, OptionValue, Remote, Sql, Transfer, Wait,
+};
 use berth_types::time::{Millis, RequestedDate};
 use serde_json::{Value, json};
 
@@ -57,7 +59,7 @@ impl Shape for ConditionShape {
         }
         if !matches!(node.value, tree::Value::Map(_)) {
             let subject = read_location(node, reader)?;
-            return validate_condition(node, reader, ConditionKind::Exists, subject, Vec::new());
+            return validate_condition(node, reader, ConditionKind::Exists, subject, OptionTree::default());
         }
         let fields = ConditionFields::read(node, reader)?;
         let subjects = [
@@ -78,15 +80,15 @@ impl Shape for ConditionShape {
                 reader.invalid_value(node.span, format!("a condition must have exactly one of {words}")),
             );
         };
-        let ms = |duration: Millis| duration.0.to_string();
         let settings = [
-            ("min_count", fields.min_count.value().map(|count| count.0.to_string())),
-            ("min_size", fields.min_size.value().map(|size| size.0.to_string())),
-            ("newer_than", fields.newer_than.value().map(|duration| ms(duration.0))),
-            ("stable_for", fields.stable_for.value().map(|duration| ms(duration.0))),
-            ("status", fields.status.value().map(|status| status.0.to_string())),
+            ("min_count", fields.min_count.value().map(|count| count.0)),
+            ("min_size", fields.min_size.value().map(|size| size.0)),
+            ("newer_than", fields.newer_than.value().map(|duration| duration.0.0)),
+            ("stable_for", fields.stable_for.value().map(|duration| duration.0.0)),
+            ("status", fields.status.value().map(|status| status.0)),
         ];
-        let settings = settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+        let settings =
+            settings.into_iter().filter_map(|(name, value)| Some((name, OptionValue::Number(value?))));
         let mut subject = subject.value()?.0.clone();
         if let ConditionKind::Exists | ConditionKind::Absent = kind {
             subject = read_location(node.get(kind.as_str())?, reader)?;
@@ -104,14 +106,14 @@ fn validate_condition(
     reader: &mut Reader<'_>,
     kind: ConditionKind,
     subject: Template,
-    settings: Vec<(String, String)>,
+    settings: OptionTree,
 ) -> Option<ConditionShape> {
     if let Some(error) = kind.subject_error(&subject) {
         let message = format!("{} {error}", quote(&subject.to_string()));
         return reader.reject(reader.invalid_value(node.span, message));
     }
     if let Some((name, _)) =
-        settings.iter().find(|(name, _)| (name == "status") != (kind == ConditionKind::Http))
+        settings.iter().find(|(name, _)| (*name == "status") != (kind == ConditionKind::Http))
     {
         let message = format!("{} does not apply to {}", quote(name), quote(kind.as_str()));
         return reader.reject(reader.invalid_value(node.span, message));
@@ -206,34 +208,34 @@ impl Shape for RemoteShape {
 
 /// Builds a remote job from its fields. Settings that are unset or at their default are omitted.
 fn remote(fields: &RemoteFields) -> Option<Remote> {
-    let one = |slot: &Slot<TemplateText>| slot.value().map(|text| text.0.clone());
-    let lines = |slot: &Slot<OneOrMore<TemplateText>>| {
-        let lines: Vec<String> = slot.value()?.0.iter().map(|line| line.value.0.to_string()).collect();
-        Template::parse(&lines.join("\n")).ok()
+    let text = |text: &TemplateText| OptionValue::Text(text.0.clone());
+    let one = |slot: &Slot<TemplateText>| slot.value().map(text);
+    let list = |slot: &Slot<OneOrMore<TemplateText>>| {
+        Some(OptionValue::List(slot.value()?.0.iter().map(|item| text(&item.value)).collect()))
     };
     let every = fields.every.value()?.0;
     let kind = fields.kind.value()?.0;
     let settings = [
-        ("kind", (kind != Remote::DEFAULT_KIND).then(|| Template::literal(kind))),
+        ("kind", (kind != Remote::DEFAULT_KIND).then(|| OptionValue::Text(Template::literal(kind)))),
         ("url", one(&fields.url)),
         ("submit", one(&fields.submit)),
         ("body", one(&fields.body)),
-        ("headers", lines(&fields.headers)),
+        ("headers", list(&fields.headers)),
         ("ca", one(&fields.ca)),
         ("id", one(&fields.id)),
         ("status", one(&fields.status)),
         ("state", one(&fields.state)),
-        ("succeeded", lines(&fields.succeeded)),
-        ("failed", lines(&fields.failed)),
+        ("succeeded", list(&fields.succeeded)),
+        ("failed", list(&fields.failed)),
         ("progress", one(&fields.progress)),
         ("find", one(&fields.find)),
         ("find_body", one(&fields.find_body)),
         ("next_page", one(&fields.next_page)),
-        ("idempotent", fields.idempotent.value()?.0.then(|| Template::literal("true"))),
+        ("idempotent", fields.idempotent.value()?.0.then_some(OptionValue::Bool(true))),
         ("cancel", one(&fields.cancel)),
         ("cancel_body", one(&fields.cancel_body)),
-        ("every", Some(Template::literal(every.0.to_string()))),
+        ("every", Some(OptionValue::Number(every.0))),
     ];
-    let settings = settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    let settings = settings.into_iter().filter_map(|(name, value)| Some((name, value?)));
     Some(Remote { settings: settings.collect() })
 }

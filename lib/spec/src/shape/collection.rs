@@ -39,7 +39,7 @@ impl<T: Shape> Shape for OneOrMore<T> {
     }
 }
 
-/// Key-value pairs in source order, such as `{ cust_name: name }`. Keys cannot contain `=`.
+/// Key-value pairs in source order, such as `{ cust_name: name }`.
 #[derive(Debug, Clone)]
 pub(crate) struct Pairs(pub(crate) Vec<(String, Template)>);
 
@@ -47,8 +47,8 @@ impl Shape for Pairs {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let help = "use { NAME: VALUE }";
         let pairs = reader.entries(node, "a map of names to values", help, |entry, reader| {
-            if entry.key.is_empty() || entry.key.contains('=') {
-                let message = format!("invalid name {}: must not be empty or contain `=`", quote(&entry.key));
+            if entry.key.is_empty() {
+                let message = format!("invalid name {}: must not be empty", quote(&entry.key));
                 return reader.reject(reader.invalid_value(entry.key_span, message));
             }
             TemplateText::read(&entry.value, reader)

@@ -1,10 +1,8 @@
-//! Compiles the `transfer` field to settings, following the definitions in `berth-transfer-spec`.
+//! Compiles the `transfer` field to a tree of options, following the definitions in `berth-transfer-spec`.
 
-use berth_transfer_spec::definition::{
-    self, Definition, GENERAL, GROUPS, Group, Kind, LOOKUP_BY, LOOKUP_TAKE,
-};
+use berth_transfer_spec::definition::{self, Definition, GENERAL, GROUPS, Group, Kind};
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{OPTIONS_MAX, Transfer};
+use berth_types::job_spec::{OPTIONS_MAX, OptionTree, OptionValue, Transfer};
 use serde_json::{Value, json};
 
 use crate::fields::Timeout;
@@ -20,7 +18,8 @@ use crate::shape::text::{Flag, FreeText, one_of};
 use crate::syntax::source::Span;
 use crate::syntax::tree::{self, Node};
 
-type Settings = Vec<(String, Template)>;
+/// A key with its value, or `None` if the value is invalid.
+type Entry = Option<(&'static str, OptionValue)>;
 
 /// A transfer whose options all work with its stores.
 #[derive(Debug, Clone)]
@@ -30,15 +29,18 @@ impl Shape for TransferShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let map = reader.open(node, &fields::layout())?;
         let TransferFields { from, to, .. } = TransferFields::from_map(&map, reader);
-        let mut parts = vec![read_options(GENERAL, &map, reader)];
+        let mut entries = read_options(GENERAL, &map, reader);
         for group in GROUPS {
             if let Some(node) = map.get(group.name) {
-                parts.push(reader.inside(group.name, |reader| read_group(group, node, reader)));
+                let options = reader.inside(group.name, |reader| read_group(group, node, reader));
+                entries.push(options.map(|options| (group.name, OptionValue::Map(options))));
             }
         }
+
+        let options = to_tree(entries, &map)?;
         let transfer =
-            Transfer { from: from.value()?.0.clone(), to: to.value()?.0.clone(), options: concat(parts)? };
-        if transfer.options.len() > OPTIONS_MAX {
+            Transfer { from: from.value()?.0.clone(), to: to.value()?.0.clone(), options, only: None };
+        if transfer.options.leaf_count() > OPTIONS_MAX {
             let message =
                 format!("a transfer can have at most {OPTIONS_MAX} options, counting each list item");
             return reader.reject(reader.invalid_value(node.span, message));
@@ -77,7 +79,7 @@ impl Schema for Group {
     }
 }
 
-fn read_group(group: &Group, node: &Node, reader: &mut Reader<'_>) -> Option<Settings> {
+fn read_group(group: &Group, node: &Node, reader: &mut Reader<'_>) -> Option<OptionTree> {
     // A keyword in place of the map, as in `rows: merge`, shows which option was meant.
     if let Some(keyword) = node.scalar().map(|scalar| scalar.text.as_str())
         && let Some(option) = group.options.iter().find(|option| has_keyword(option, keyword))
@@ -86,91 +88,100 @@ fn read_group(group: &Group, node: &Node, reader: &mut Reader<'_>) -> Option<Set
         return reader.reject(reader.type_error(node, "a map").help(help));
     }
     let map = reader.open(node, &fields::group_layout(group))?;
-    read_options(group.options, &map, reader)
+    to_tree(read_options(group.options, &map, reader), &map)
 }
 
 fn has_keyword(option: &Definition, keyword: &str) -> bool {
     matches!(option.kind, Kind::Choice(keywords) if keywords.contains(&keyword))
 }
 
-/// Reads every option so that all errors are reported, and then returns `None` if there was one.
-fn read_options(options: &[Definition], map: &CheckedMap<'_>, reader: &mut Reader<'_>) -> Option<Settings> {
-    let mut parts = Vec::new();
+/// Reads every option, so that all errors are reported. Options at their default are omitted.
+fn read_options(options: &[Definition], map: &CheckedMap<'_>, reader: &mut Reader<'_>) -> Vec<Entry> {
+    let mut entries = Vec::new();
     for option in options {
-        if let Some(node) = map.get(option.name) {
-            parts.push(reader.inside(option.name, |reader| read_option(option, node, reader)));
+        let Some(node) = map.get(option.name) else { continue };
+        let value = reader.inside(option.name, |reader| read_option(option, node, reader));
+        if value.as_ref().is_some_and(|value| is_default(option, value)) {
+            continue;
         }
+        entries.push(value.map(|value| (option.name, value)));
     }
-    concat(parts).filter(|_| !map.incomplete)
+    entries
 }
 
-fn read_option(option: &Definition, node: &Node, reader: &mut Reader<'_>) -> Option<Settings> {
-    if let Some(meant) = intended_namesake(option, node) {
+fn is_default(option: &Definition, value: &OptionValue) -> bool {
+    let text = match value {
+        OptionValue::Bool(flag) => flag.to_string(),
+        OptionValue::Number(number) => number.to_string(),
+        OptionValue::Text(text) => text.to_string(),
+        OptionValue::List(_) | OptionValue::Map(_) => return false,
+    };
+    option.default == Some(text.as_str())
+}
+
+/// Returns the entries that were read from `map`, except for empty maps, or `None` if there was an error.
+fn to_tree(entries: Vec<Entry>, map: &CheckedMap<'_>) -> Option<OptionTree> {
+    if map.incomplete {
+        return None;
+    }
+
+    let mut entries = entries.into_iter().collect::<Option<Vec<_>>>()?;
+    entries.retain(|(_, value)| !value.as_map().is_some_and(OptionTree::is_empty));
+    Some(OptionTree::from_iter(entries))
+}
+
+fn read_option(option: &Definition, node: &Node, reader: &mut Reader<'_>) -> Option<OptionValue> {
+    if let Some(meant) = option.namesake_for(matches!(node.value, tree::Value::Map(_))) {
         let expected = if option.kind == Kind::Map { "a map" } else { "a single value" };
         let help = format!("did you mean {}?", fields::usage(meant, "..."));
         return reader.reject(reader.type_error(node, expected).help(help));
     }
-    let setting = |value: Template| (option.setting.to_owned(), value);
-    let scalar = |text: String| {
-        if option.default == Some(text.as_str()) {
-            Vec::new()
-        } else {
-            vec![setting(Template::literal(text))]
-        }
-    };
+
     Some(match option.kind {
-        Kind::Bool => scalar(Flag::read(node, reader)?.0.to_string()),
+        Kind::Bool => OptionValue::Bool(Flag::read(node, reader)?.0),
         Kind::Choice(keywords) => {
             let choices: Vec<_> = keywords.iter().map(|&keyword| (keyword, keyword)).collect();
-            scalar(one_of(node, reader, &choices)?.to_owned())
+            let keyword = one_of(node, reader, &choices)?;
+            literal(keyword)
         }
-        Kind::Integer { min, max } => scalar(read_integer_in(node, reader, min..=max)?.to_string()),
-        Kind::Size => scalar(Memory::read(node, reader)?.0.to_string()),
-        Kind::Duration => scalar(Timeout::read(node, reader)?.0.0.to_string()),
-        Kind::Text => scalar(FreeText::read(node, reader)?.0),
-        Kind::Template => vec![setting(TemplateText::read(node, reader)?.0)],
-        Kind::List => literals(&OneOrMore::read(node, reader)?).map(setting).collect(),
+        Kind::Integer { min, max } => OptionValue::Number(read_integer_in(node, reader, min..=max)?),
+        Kind::Size => OptionValue::Number(Memory::read(node, reader)?.0),
+        Kind::Duration => OptionValue::Number(Timeout::read(node, reader)?.0.0),
+        Kind::Text => literal(&FreeText::read(node, reader)?.0),
+        Kind::Template => OptionValue::Text(TemplateText::read(node, reader)?.0),
+        Kind::List => literals(&OneOrMore::read(node, reader)?),
         Kind::Map => {
-            let mut settings = Vec::new();
-            for (column, value) in Pairs::read(node, reader)?.0 {
-                let pair = format!("{}={value}", Template::literal(column));
-                settings.push(setting(Template::parse(&pair).ok()?));
-            }
-            settings
+            let pairs = Pairs::read(node, reader)?.0.into_iter();
+            OptionValue::Map(pairs.map(|(column, value)| (column, OptionValue::Text(value))).collect())
         }
         Kind::Lookups => {
-            let mut settings = Vec::new();
-            for lookup in OneOrMore::<LookupFields>::read(node, reader)?.0 {
-                let LookupFields { from, by, take, .. } = lookup.value;
-                settings.push(setting(from.value()?.0.clone()));
-                settings.push((LOOKUP_BY.to_owned(), Template::literal(by.value()?.0.as_str())));
-                settings.extend(literals(take.value()?).map(|column| (LOOKUP_TAKE.to_owned(), column)));
-            }
-            settings
+            let lookups = OneOrMore::<LookupFields>::read(node, reader)?.0;
+            OptionValue::List(lookups.iter().map(|fields| lookup(&fields.value)).collect::<Option<_>>()?)
         }
     })
 }
 
-/// Returns the option of the same name in another group, if only that one takes a value of this form.
-fn intended_namesake(option: &Definition, node: &Node) -> Option<&'static Definition> {
-    let fits = |option: &Definition| (option.kind == Kind::Map) == matches!(node.value, tree::Value::Map(_));
-    definition::all().find(|other| other.name == option.name && fits(other) && !fits(option))
+fn lookup(fields: &LookupFields) -> Option<OptionValue> {
+    Some(OptionValue::Map(OptionTree::from_iter([
+        ("from", OptionValue::Text(fields.from.value()?.0.clone())),
+        ("by", literal(&fields.by.value()?.0)),
+        ("take", literals(fields.take.value()?)),
+    ])))
 }
 
-fn literals(list: &OneOrMore<FreeText>) -> impl Iterator<Item = Template> {
-    list.0.iter().map(|item| Template::literal(item.value.0.as_str()))
+fn literal(text: &str) -> OptionValue {
+    OptionValue::Text(Template::literal(text))
 }
 
-/// Joins the parts, unless one of them is invalid.
-fn concat(parts: Vec<Option<Settings>>) -> Option<Settings> {
-    Some(parts.into_iter().collect::<Option<Vec<_>>>()?.concat())
+fn literals(list: &OneOrMore<FreeText>) -> OptionValue {
+    OptionValue::List(list.0.iter().map(|item| literal(&item.value.0)).collect())
 }
 
-/// Returns the span of the value that a setting was compiled from, or else of the field that has its name.
-fn locate(transfer: &Node, setting: &str) -> Span {
-    let mut options = definition::all().filter(|option| option.setting == setting);
+/// Returns the span of the option with this name or path, or else of the field that has the name.
+fn locate(transfer: &Node, name: &str) -> Span {
+    let mut options = definition::all().filter(|option| option.name == name || option.path() == name);
     let nested = options.find_map(|option| transfer.get(option.group()?.name)?.get(option.name));
-    nested.or_else(|| transfer.get(setting)).map_or(transfer.span, |value| value.span)
+    nested.or_else(|| transfer.get(name)).map_or(transfer.span, |value| value.span)
 }
 
 #[cfg(test)]

@@ -1,86 +1,71 @@
 //! Serializes transfers, waits, SQL statements and remote jobs.
 
-use berth_transfer_spec::definition::{self, Definition, GENERAL, GROUPS, Kind, LOOKUP_BY, LOOKUP_TAKE};
-use berth_types::job_spec::template::{Piece, Template};
-use berth_types::job_spec::{Condition, Remote, Sql, Transfer, Wait};
+use berth_transfer_spec::definition::{Definition, GENERAL, GROUPS, Kind};
+use berth_types::job_spec::{Condition, Inspection, OptionTree, OptionValue, Remote, Sql, Transfer, Wait};
 use berth_types::time::Millis;
 
 use super::node::{Map, Node, list, plain, quoted};
 use super::size;
 use crate::diagnostic::wording::double_quote;
 
-type Setting = (String, Template);
-
-pub(super) fn transfer(Transfer { from, to, options: settings }: &Transfer) -> Map {
-    let mut fields = Map::new()
-        .field("from", quoted(from))
-        .field("to", quoted(to))
-        .chain(GENERAL.iter().filter_map(|option| option_field(option, settings)).collect());
+pub(super) fn transfer(Transfer { from, to, options, only }: &Transfer) -> Map {
+    let mut fields =
+        Map::new().field("from", quoted(from)).field("to", quoted(to)).chain(defined(GENERAL, options));
     for group in GROUPS {
-        let nested: Map = group.options.iter().filter_map(|option| option_field(option, settings)).collect();
+        let members = options.get(group.name).and_then(OptionValue::as_map);
+        let nested = members.map(|members| defined(group.options, members)).unwrap_or_default();
         fields = fields.non_empty(group.name, nested);
     }
-    // API clients can use settings that no option compiles to. A diff must not hide them.
-    let internal = settings.iter().filter(|setting| definition_of(setting).is_none());
-    fields.chain(internal.map(|(name, value)| (name.clone(), quoted(value))).collect())
+
+    // Only API clients can set these fields. A diff must not hide them.
+    match only {
+        None => fields,
+        Some(Inspection::Plan) => fields.field("only", plain("plan")),
+        Some(Inspection::Verify { data_version }) => {
+            fields.field("only", plain("verify")).optional("data_version", data_version.as_ref().map(quoted))
+        }
+    }
 }
 
-fn definition_of((name, value): &Setting) -> Option<&'static Definition> {
-    definition::of_setting(name, &value.to_string())
+/// Converts the options that are set, in the order of their definitions.
+fn defined(definitions: &[Definition], options: &OptionTree) -> Map {
+    let field = |option: &Definition| Some((option.name, value_of(option.kind, options.get(option.name)?)));
+    definitions.iter().filter_map(field).collect()
 }
 
-/// Converts an option, if any of the settings belongs to it.
-fn option_field(option: &Definition, settings: &[Setting]) -> Option<(&'static str, Node)> {
-    let own: Vec<&Setting> =
-        settings.iter().filter(|setting| definition_of(setting) == Some(option)).collect();
-    let values = own.iter().map(|(_, value)| value);
-    let (_, last) = own.last()?;
-    let number = || last.to_string().parse().unwrap_or_default();
-    let value = match option.kind {
-        Kind::Bool | Kind::Choice(_) | Kind::Integer { .. } => plain(last),
-        Kind::Size => size(number()),
-        Kind::Duration => plain(Millis(number())),
-        Kind::Text => plain_text(last),
-        Kind::Template => quoted(last),
-        Kind::List => list(values, plain_text),
-        Kind::Map => Node::Map(values.map(map_entry).collect()),
-        Kind::Lookups => list(own.chunk_by(|_, (next, _)| next != option.setting), lookup),
-    };
-    Some((option.name, value))
+/// Converts a value. `kind` decides the unit of a number, and whether a string needs quotes and escapes.
+fn value_of(kind: Kind, value: &OptionValue) -> Node {
+    match (value, kind) {
+        (OptionValue::Bool(flag), _) => plain(flag),
+        (OptionValue::Number(bytes), Kind::Size) => size(*bytes),
+        (OptionValue::Number(millis), Kind::Duration) => plain(Millis(*millis)),
+        (OptionValue::Number(number), _) => plain(number),
+        (OptionValue::Text(keyword), Kind::Choice(_)) => plain(keyword),
+        // These fields expand no variables, and so need no escape for `${`.
+        (OptionValue::Text(text), Kind::Text | Kind::List) => {
+            text.to_literal().map_or_else(|| quoted(text), quoted)
+        }
+        (OptionValue::Text(template), _) => quoted(template),
+        (OptionValue::List(items), _) => list(items, |item| value_of(kind, item)),
+        (OptionValue::Map(lookup), Kind::Lookups) => {
+            Node::Map(fields_of(lookup, |key| if key == "from" { Kind::Template } else { Kind::Text }))
+        }
+        (OptionValue::Map(columns), _) => Node::Map(
+            columns.iter().map(|(name, value)| (double_quote(name), value_of(kind, value))).collect(),
+        ),
+    }
 }
 
-/// Converts a value for a field that expands no variables, and so needs no escape for `${`.
-fn plain_text(value: &Template) -> Node {
-    let text: Option<String> = value.pieces().iter().map(Piece::text).collect();
-    text.map_or_else(|| quoted(value), quoted)
-}
-
-/// Converts a `COLUMN=VALUE` setting.
-fn map_entry(pair: &Template) -> (String, Node) {
-    let text = pair.to_string();
-    let (column, value) = text.split_once('=').unwrap_or((&text, ""));
-    (double_quote(&column.replace("$${", "${")), quoted(value))
-}
-
-/// Converts the settings of one lookup, of which the first is its location.
-fn lookup(settings: &[&Setting]) -> Map {
-    let values_of =
-        |key: &'static str| settings.iter().filter(move |(name, _)| name == key).map(|(_, value)| value);
-    let (_, from) = settings[0];
-    Map::new()
-        .field("from", quoted(from))
-        .field("by", values_of(LOOKUP_BY).next_back().map_or_else(|| plain(""), plain_text))
-        .field("take", list(values_of(LOOKUP_TAKE), plain_text))
+fn fields_of(tree: &OptionTree, kind_of: impl Fn(&str) -> Kind) -> Map {
+    tree.iter().map(|(key, value)| (key.to_owned(), value_of(kind_of(key), value))).collect()
 }
 
 pub(super) fn remote(remote: &Remote) -> Map {
-    let setting = |name: &str, value: &Template| match name {
-        "headers" | "succeeded" | "failed" => list(value.to_string().lines(), quoted),
-        "kind" | "idempotent" => plain(value),
-        "every" => plain(Millis(value.to_string().parse().unwrap_or_default())),
-        _ => quoted(value),
-    };
-    remote.settings.iter().map(|(name, value)| (name.clone(), setting(name, value))).collect()
+    fields_of(&remote.settings, |key| match key {
+        "kind" => Kind::Choice(&Remote::KINDS),
+        "every" => Kind::Duration,
+        _ => Kind::Template,
+    })
 }
 
 pub(super) fn sql(Sql { connection, statements, transaction }: &Sql) -> Map {
@@ -100,16 +85,10 @@ pub(super) fn wait(Wait { conditions, every, timeout, runs_anyway, skips }: &Wai
 }
 
 fn condition(Condition { kind, subject, settings }: &Condition) -> Map {
-    let settings = settings.iter().map(|(name, value)| (name.clone(), setting(name, value)));
-    Map::new().field(kind.as_str(), quoted(subject)).chain(settings.collect())
-}
-
-/// Converts a setting of a condition. Sizes are stored in bytes and durations in milliseconds.
-fn setting(name: &str, value: &str) -> Node {
-    let number = value.parse::<u64>().unwrap_or_default();
-    match name {
-        "newer_than" | "stable_for" => plain(Millis(number)),
-        "min_size" => size(number),
-        _ => plain(value),
-    }
+    let settings = fields_of(settings, |key| match key {
+        "newer_than" | "stable_for" => Kind::Duration,
+        "min_size" => Kind::Size,
+        _ => Kind::Text,
+    });
+    Map::new().field(kind.as_str(), quoted(subject)).chain(settings)
 }

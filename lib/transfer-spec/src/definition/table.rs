@@ -140,7 +140,6 @@ const FILES: &[Definition] = &[
 
 const ROWS: &[Definition] = &[
     Definition::new("mode", Kind::Choice(&["replace", "append", "merge"]))
-        .setting("rows")
         .default("replace")
         .help(
             "Write mode for a table or search index. `replace` replaces the existing rows. `append` adds \
@@ -258,17 +257,14 @@ const ROWS: &[Definition] = &[
 
 const CSV: &[Definition] = &[
     Definition::new("delimiter", Kind::Text)
-        .setting("csv.delimiter")
         .help("Field separator, as one character or `tab`; by default a comma, or a tab for `.tsv` files.")
         .aka(&["separator", "sep"])
         .flags(&[Flag::value("csv-delimiter", "CHARACTER")]),
     Definition::new("quote", Kind::Text)
-        .setting("csv.quote")
         .help("Quote character; by default a double quote.")
         .aka(&["quotechar"])
         .flags(&[Flag::value("csv-quote", "CHARACTER")]),
     Definition::new("escape", Kind::Text)
-        .setting("csv.escape")
         .help(
             "Character that escapes a quote inside a quoted field, or `cqlsh`; by default quotes are \
              doubled.",
@@ -276,23 +272,19 @@ const CSV: &[Definition] = &[
         .aka(&["escapechar"])
         .flags(&[Flag::value("csv-escape", "CHARACTER")]),
     Definition::new("encoding", Kind::Text)
-        .setting("csv.encoding")
         .help("Character encoding, such as `latin1` or `utf-16`; by default UTF-8.")
         .aka(&["charset"])
         .flags(&[Flag::value("csv-encoding", "NAME")]),
     Definition::new("header", Kind::Bool)
-        .setting("csv.header")
         .default("true")
         .help("Whether the first line holds the column names.")
         .aka(&["headers"])
         .flags(&[Flag::value("csv-header", "BOOL")]),
     Definition::new("null", Kind::Text)
-        .setting("csv.null")
         .help("Unquoted text that stands for NULL, such as `NULL`; by default an empty field.")
         .aka(&["null_value", "na"])
         .flags(&[Flag::value("csv-null", "TEXT")]),
     Definition::new("columns", Kind::List)
-        .setting("csv.columns")
         .help("Column names of a file without a header.")
         .aka(&["names"])
         .flags(&[Flag::new("csv-columns", Argument::CommaSeparated { placeholder: "NAME,..." })]),

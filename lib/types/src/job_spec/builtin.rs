@@ -1,11 +1,12 @@
 //! Built-in task types that `berth-transfer` runs: transfers and waits for external conditions.
 
-use berth_transfer_spec::options::Options;
+use berth_transfer_spec::document::TransferAttempt;
+use berth_transfer_spec::options::{Mode, Options};
 use berth_transfer_spec::{Store, rules};
 
 use super::{
-    Container, Count, FailureKind, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, SecurityOptions,
-    StopOptions, TaskSpec, Trigger,
+    Container, Count, FailureKind, OptionTree, OptionValue, PlacementOptions, ProgramSpec, Retry,
+    RuntimeOptions, SecurityOptions, StopOptions, TaskSpec, Trigger,
 };
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::{Element, Piece, Template, Variable};
@@ -18,15 +19,11 @@ use crate::time::Millis;
 pub const CONNECTION_PREFIX: &str = "connections/";
 /// The prefix of a location that pipes to or from a command.
 const COMMAND: &str = "pipe:";
-/// The option that names a lookup table.
-const LOOKUP: &str = "lookup";
-/// The option that names the secret with which columns are masked.
-const MASK_KEY: &str = "mask_key";
 /// The schemes whose stores always support conditional writes.
 const FENCED: [&str; 1] = ["az"];
 /// The schemes of HTTP sources.
 const WEB: [&str; 2] = ["http", "https"];
-/// The maximum number of options in a transfer.
+/// The maximum number of options in a transfer or a remote job, counting each item of a list or map.
 pub const OPTIONS_MAX: usize = 128;
 
 /// A transfer from one location to another.
@@ -34,11 +31,33 @@ pub const OPTIONS_MAX: usize = 128;
 pub struct Transfer {
     pub from: Template,
     pub to: Template,
-    /// The remaining settings. Names may repeat.
-    pub options: Vec<(String, Template)>,
+    /// The remaining fields of `transfer`.
+    pub options: OptionTree,
+    /// Set by `berth transfer plan` and `berth transfer verify`. A spec file has no such field.
+    pub only: Option<Inspection>,
 }
 
-canonical!(Transfer { 1: from, 2: to, 3: options });
+canonical!(Transfer { 1: from, 2: to, 3: options, 4: only });
+
+/// A read-only operation that takes the place of a transfer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Inspection {
+    /// Report what would be copied and deleted.
+    Plan,
+    /// Compare the destination with the data version that a transfer has reported, or else with the source.
+    Verify { data_version: Option<String> },
+}
+
+canonical!(enum Inspection { 1: Plan, 2: Verify { 1: data_version } });
+
+impl Inspection {
+    pub fn as_str(&self) -> &'static str {
+        match self {
+            Inspection::Plan => "plan",
+            Inspection::Verify { .. } => "verify",
+        }
+    }
+}
 
 /// Returns the scheme and connection of a location, or `None` for a local path.
 fn store(location: &Template) -> Option<(&str, Option<&str>)> {
@@ -58,6 +77,16 @@ pub(super) fn connection_of(location: &Template) -> Option<&str> {
 }
 
 impl Transfer {
+    /// Creates a copy with the default options.
+    pub fn new(from: Template, to: Template) -> Transfer {
+        Transfer { from, to, options: OptionTree::default(), only: None }
+    }
+
+    /// Iterates over the locations and the strings in the options.
+    pub(super) fn templates(&self) -> impl Iterator<Item = &Template> {
+        [&self.from, &self.to].into_iter().chain(self.options.texts())
+    }
+
     /// Returns the sorted, distinct names of the connections used.
     pub fn connections(&self) -> impl Iterator<Item = &str> {
         let mut names: Vec<&str> =
@@ -69,12 +98,37 @@ impl Transfer {
 
     /// Returns the locations of the lookup tables.
     pub(super) fn lookups(&self) -> impl Iterator<Item = &Template> {
-        self.options.iter().filter(|(name, _)| name == LOOKUP).map(|(_, location)| location)
+        let lookups = self.rows_option("lookup").and_then(OptionValue::as_list).unwrap_or_default();
+        lookups.iter().filter_map(|lookup| lookup.get("from")?.as_text())
+    }
+
+    /// Returns the query that selects the source's rows.
+    pub fn query(&self) -> Option<&Template> {
+        self.rows_option("query")?.as_text()
+    }
+
+    pub fn appends_rows(&self) -> bool {
+        let mode = self.rows_option("mode").and_then(OptionValue::as_text);
+        mode.and_then(Template::to_literal).as_deref() == Some("append")
     }
 
     /// Returns the name of the secret that keys the hashes of masked columns.
     pub fn mask_key(&self) -> Option<String> {
-        self.options.iter().find(|(name, _)| name == MASK_KEY).map(|(_, secret)| secret.to_string())
+        self.rows_option("mask_key")?.as_text().map(Template::to_string)
+    }
+
+    fn rows_option(&self, name: &str) -> Option<&OptionValue> {
+        self.options.get("rows")?.get(name)
+    }
+
+    /// Returns the facts that all attempts have in common.
+    pub fn base_attempt(&self) -> TransferAttempt {
+        let (mode, data_version) = match &self.only {
+            None => (Mode::Copy, None),
+            Some(Inspection::Plan) => (Mode::Plan, None),
+            Some(Inspection::Verify { data_version }) => (Mode::Verify, data_version.clone()),
+        };
+        TransferAttempt { mode, data_version, ..TransferAttempt::default() }
     }
 
     /// Checks that every option is valid and has an effect with these stores.
@@ -82,8 +136,8 @@ impl Transfer {
     /// # Errors
     /// Returns the first option at fault.
     pub fn check_options(&self) -> Result<(), berth_transfer_spec::Error> {
-        let mut options = Options::default();
-        self.options.iter().try_for_each(|(name, value)| options.set(name, &value.to_string()))?;
+        let mut options = Options::from_tree(&self.options.map_texts(Template::to_string))?;
+        options.mode = self.base_attempt().mode;
         rules::check(&self.from.to_string(), &self.to.to_string(), &options)
     }
 
@@ -115,8 +169,8 @@ impl Transfer {
         if self.expands("BERTH_TASK_INDEX") {
             return false;
         }
-        let settings = self.options.iter().chain(env.iter().filter(|(name, _)| self.expands(name)));
-        let all = [&self.from, &self.to].into_iter().chain(settings.map(|(_, value)| value));
+        let expanded = env.iter().filter(|(name, _)| self.expands(name)).map(|(_, value)| value);
+        let all = self.templates().chain(expanded);
         let is_per_task = |variable: &Variable| {
             let element = matches!(variable, Variable::Output { element: Element::OwnIndex, .. });
             element || *variable == Variable::TaskIndex || variable.is_task_value()
@@ -221,7 +275,7 @@ pub struct Condition {
     /// What the condition checks, such as a location, a URL or `HOST:PORT`.
     pub subject: Template,
     /// Additional requirements, by name.
-    pub settings: Vec<(String, String)>,
+    pub settings: OptionTree,
 }
 
 canonical!(Condition { 1: kind, 2: subject, 3: settings });
@@ -396,23 +450,20 @@ impl TaskSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::test_options;
 
     #[test]
     fn location_needs_literal_connection_name() {
         let location = |text: &str| Template::parse(text).unwrap();
-        let transfer = Transfer {
-            from: location("az://lake/raw/${run.date}/"),
-            to: location("${run.dir}/in"),
-            options: Vec::new(),
-        };
+        let transfer = Transfer::new(location("az://lake/raw/${run.date}/"), location("${run.dir}/in"));
         assert_eq!(transfer.connections().collect::<Vec<_>>(), ["lake"]);
         assert!(!transfer.is_fenced() && transfer.is_sharded(&[]));
         let own = Transfer { to: location("/x/${task.index}"), ..transfer.clone() };
         let looks_up = Transfer {
-            options: vec![("lookup".to_owned(), location("pg://crm/regions"))],
+            options: test_options(r#"{"rows": {"lookup": [{"from": "pg://crm/regions_${task.index}"}]}}"#),
             ..transfer.clone()
         };
-        assert!(!own.is_sharded(&[]));
+        assert!(!own.is_sharded(&[]) && !looks_up.is_sharded(&[]));
         let env = [("FILE".to_owned(), location("${task.value}"))];
         let piped = Transfer { from: location("pipe:cat \"$FILE\""), ..transfer.clone() };
         assert!(transfer.is_sharded(&env) && piped.is_sharded(&[]) && !piped.is_sharded(&env));
@@ -425,7 +476,7 @@ mod tests {
             let to_command = Transfer { to: location(command), ..transfer.clone() };
             assert_eq!(to_command.is_sharded(&env), is_sharded, "{command}");
         }
-        let both = Transfer { from: location("pipe:ls"), to: piped.from.clone(), options: Vec::new() };
+        let both = Transfer::new(location("pipe:ls"), piped.from.clone());
         assert!(!both.is_sharded(&env));
         assert_eq!(looks_up.connections().collect::<Vec<_>>(), ["crm", "lake"]);
         for (text, is_valid) in [

@@ -5,8 +5,8 @@ use std::fmt;
 
 use super::builtin::connection_of;
 use super::{
-    Condition, ConditionKind, JobSpec, Metadata, Overlap, Param, ParamKind, Pattern, ProgramSpec, Recurrence,
-    Schedule, TaskRole, TaskSpec, Transfer, Wait,
+    Condition, ConditionKind, JobSpec, Metadata, OptionTree, OptionValue, Overlap, Param, ParamKind, Pattern,
+    ProgramSpec, Recurrence, Schedule, TaskRole, TaskSpec, Transfer, Wait,
 };
 use crate::encoding::canonical::canonical;
 use crate::job_spec::Tenancy;
@@ -77,8 +77,11 @@ impl Input {
         let text = self.uri.to_string();
         let is_known =
             text.starts_with('/') || text.starts_with("file://") || self.uri.connection().is_some();
-        let condition =
-            Condition { kind: ConditionKind::Exists, subject: self.uri.0.clone(), settings: Vec::new() };
+        let condition = Condition {
+            kind: ConditionKind::Exists,
+            subject: self.uri.0.clone(),
+            settings: OptionTree::default(),
+        };
         (is_known && !self.optional).then_some(condition)
     }
 }
@@ -321,12 +324,12 @@ impl Events {
     /// Returns the suffix of the poller's name and the condition that it waits for.
     fn polled(&self) -> Option<(&'static str, Condition)> {
         if let Some(Queue { location, base64 }) = &self.queue {
-            let settings = Vec::from_iter(base64.then(|| ("encoding".to_owned(), "base64".to_owned())));
+            let settings = OptionTree::from_iter(base64.then_some(("base64", OptionValue::Bool(true))));
             let kind = ConditionKind::Messages;
             return Some((QUEUE_SUFFIX, Condition { kind, subject: location.clone(), settings }));
         }
         let subject = self.files.clone()?;
-        Some((FILES_SUFFIX, Condition { kind: ConditionKind::New, subject, settings: Vec::new() }))
+        Some((FILES_SUFFIX, Condition { kind: ConditionKind::New, subject, settings: OptionTree::default() }))
     }
 
     /// Returns the implicit `events` parameter, for specs that do not declare it.

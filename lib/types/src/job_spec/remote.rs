@@ -1,6 +1,6 @@
 //! Remote jobs, which run in another system. A node submits and polls them over HTTP.
 
-use super::{FailureKind, Retry, Transfer};
+use super::{FailureKind, OPTIONS_MAX, OptionTree, OptionValue, Retry, Transfer};
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::Template;
 
@@ -29,8 +29,8 @@ const HTTP_SETTINGS: [&str; 13] = [
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Remote {
     /// The kind of service, the HTTP requests and the rules for interpreting their responses, keyed by spec
-    /// field. Keys are unique, and lists are newline-separated.
-    pub settings: Vec<(String, Template)>,
+    /// field.
+    pub settings: OptionTree,
 }
 
 canonical!(Remote { 1: settings });
@@ -43,6 +43,12 @@ impl Remote {
 
     /// Returns an error message if the settings are invalid.
     pub fn validation_error(&self) -> Option<String> {
+        if self.settings.leaf_count() > OPTIONS_MAX {
+            return Some(format!(
+                "a remote job can have at most {OPTIONS_MAX} settings, counting each list item"
+            ));
+        }
+
         match self.get("kind").as_deref().unwrap_or(Remote::DEFAULT_KIND) {
             Remote::DEFAULT_KIND => self.check_http().err(),
             kind if Remote::KINDS.contains(&kind) => self.check_known_api(kind).err(),
@@ -57,11 +63,11 @@ impl Remote {
     }
 
     fn get(&self, name: &str) -> Option<String> {
-        self.settings.iter().find(|(other, _)| other == name).map(|(_, value)| value.to_string())
+        self.settings.get(name)?.as_text().map(Template::to_string)
     }
 
     fn has(&self, name: &str) -> bool {
-        self.get(name).is_some()
+        self.settings.get(name).is_some()
     }
 
     /// Returns whether one of the named settings contains `placeholder`.
@@ -75,7 +81,7 @@ impl Remote {
 
     /// Returns the first setting that is neither shared by all kinds nor one of `own`.
     fn foreign_setting(&self, own: &[&str]) -> Option<&str> {
-        let mut names = self.settings.iter().map(|(name, _)| name.as_str());
+        let mut names = self.settings.iter().map(|(name, _)| name);
         names.find(|name| !SHARED_SETTINGS.contains(name) && !own.contains(name))
     }
 
@@ -126,7 +132,8 @@ impl Remote {
                  response to `submit` is lost"
             ));
         }
-        if !self.has("find") && !self.has("idempotent") {
+        let is_idempotent = matches!(self.settings.get("idempotent"), Some(OptionValue::Bool(true)));
+        if !self.has("find") && !is_idempotent {
             return Err("the job could be submitted twice if a response is lost; set `find` to a request \
                         that lists jobs by name, or set `idempotent: true` if the service deduplicates jobs \
                         by name"
@@ -149,12 +156,14 @@ mod tests {
         ("body", r#"{"name": "{key}"}"#),
         ("status", "https://h/jobs/{id}"),
         ("succeeded", "success"),
-        ("failed", "dead\nkilled"),
+        ("failed", "dead"),
         ("find", "POST https://h/jobs"),
     ];
 
     fn error_of(settings: &[(&str, &str)]) -> Option<String> {
-        let setting = |(name, value): &(&str, &str)| ((*name).to_owned(), Template::parse(value).unwrap());
+        let setting = |(name, value): &(&str, &str)| {
+            ((*name).to_owned(), OptionValue::Text(Template::parse(value).unwrap()))
+        };
         Remote { settings: settings.iter().map(setting).collect() }.validation_error()
     }
 

@@ -4,16 +4,17 @@ use berth_types::job_spec::AwaitedRun;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     Approval, ApprovalTimeout, Boundary, ChildJob, Condition, ConditionKind, Container, Control, FakeProgram,
-    PackageIndex, Port, ProgramSpec, Python, PythonEntry, Remote, Sql, TaskSpec, Transfer, Wait,
+    Inspection, PackageIndex, Port, ProgramSpec, Python, PythonEntry, Remote, Sql, TaskSpec, Transfer, Wait,
 };
 use berth_types::model::Role;
 use berth_types::time::Millis;
 
-use super::parse_template;
+use super::{option_tree, parse_template};
 use crate::convert::field::{convert_each, narrow, parse_keyword};
 use crate::convert::{Error, ErrorKind};
 use crate::v1;
 use crate::v1::python_program::Entry;
+use crate::v1::transfer_program::Only;
 
 pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec, Error> {
     let templates = |texts: Vec<String>, field| convert_each(texts, field, |text| parse_template(&text, ""));
@@ -53,7 +54,13 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
         v1::task_spec::Program::Transfer(transfer) => ProgramSpec::Transfer(Transfer {
             from: parse_template(&transfer.from, "transfer.from")?,
             to: parse_template(&transfer.to, "transfer.to")?,
-            options: settings_from_proto(transfer.options, "transfer.options")?,
+            options: option_tree::from_proto(transfer.options, "transfer.options")?,
+            only: transfer.only.map(|only| match only {
+                Only::Plan(v1::TransferPlan {}) => Inspection::Plan,
+                Only::Verify(v1::TransferVerification { data_version }) => {
+                    Inspection::Verify { data_version }
+                }
+            }),
         }),
         v1::task_spec::Program::Wait(wait) => ProgramSpec::Wait(Wait {
             conditions: convert_each(wait.conditions, "wait.conditions", condition_from_proto)?,
@@ -96,9 +103,9 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
             date: awaited.date.map(|date| parse_template(&date, "wait_for_run.date")).transpose()?,
         })),
         v1::task_spec::Program::DelayMs(delay) => ProgramSpec::Control(Control::Delay(Millis(delay))),
-        v1::task_spec::Program::Remote(remote) => {
-            ProgramSpec::Remote(Remote { settings: settings_from_proto(remote.settings, "remote.settings")? })
-        }
+        v1::task_spec::Program::Remote(remote) => ProgramSpec::Remote(Remote {
+            settings: option_tree::from_proto(remote.settings, "remote.settings")?,
+        }),
     })
 }
 
@@ -108,7 +115,7 @@ fn condition_from_proto(condition: v1::Condition) -> Result<Condition, Error> {
     Ok(Condition {
         kind: kind.ok_or_else(|| Error::at("kind", ErrorKind::Invalid("unknown condition kind")))?,
         subject: parse_template(&condition.subject, "subject")?,
-        settings: condition.settings.into_iter().map(|setting| (setting.name, setting.value)).collect(),
+        settings: option_tree::from_proto(condition.settings, "settings")?,
     })
 }
 
@@ -197,15 +204,21 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
             exit_code: fake.exit_code,
             output: fake.output.clone(),
         }),
-        ProgramSpec::Transfer(Transfer { from, to, options }) => {
+        ProgramSpec::Transfer(Transfer { from, to, options, only }) => {
             v1::task_spec::Program::Transfer(v1::TransferProgram {
                 from: from.to_string(),
                 to: to.to_string(),
-                options: settings_to_proto(options),
+                options: option_tree::to_proto(options),
+                only: only.clone().map(|only| match only {
+                    Inspection::Plan => Only::Plan(v1::TransferPlan {}),
+                    Inspection::Verify { data_version } => {
+                        Only::Verify(v1::TransferVerification { data_version })
+                    }
+                }),
             })
         }
         ProgramSpec::Remote(remote) => v1::task_spec::Program::Remote(v1::RemoteProgram {
-            settings: settings_to_proto(&remote.settings),
+            settings: option_tree::to_proto(&remote.settings),
         }),
         ProgramSpec::Sql(sql) => v1::task_spec::Program::Sql(v1::SqlProgram {
             connection: sql.connection.clone(),
@@ -239,12 +252,10 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
         }
         ProgramSpec::Control(Control::Delay(delay)) => v1::task_spec::Program::DelayMs(delay.0),
         ProgramSpec::Wait(wait) => {
-            let setting =
-                |(name, value): &(String, String)| v1::Setting { name: name.clone(), value: value.clone() };
             let condition = |condition: &Condition| v1::Condition {
                 kind: condition.kind.as_str().to_owned(),
                 subject: condition.subject.to_string(),
-                settings: condition.settings.iter().map(setting).collect(),
+                settings: option_tree::to_proto(&condition.settings),
             };
             v1::task_spec::Program::Wait(v1::WaitProgram {
                 conditions: wait.conditions.iter().map(condition).collect(),

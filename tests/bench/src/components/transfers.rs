@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
+use berth_types::assignment::document::{Document, Transfer};
 
 use crate::baseline::Baseline;
 use crate::report::row::Row;
@@ -77,6 +78,10 @@ fn copy(home: &Path, from: &str, to: &str) -> Result<f64> {
     let spec_dir = home.join("order");
     fs::create_dir_all(&spec_dir)?;
     let end = if from.starts_with("pg://") { "" } else { "/" };
-    fs::write(spec_dir.join("order"), format!("from {from}{end}\nto {to}{end}\n"))?;
+    write_spec(&spec_dir, &format!("{from}{end}"), &format!("{to}{end}"))?;
     timed(Command::new(std::env::current_exe()?.with_file_name("berth-transfer")).arg(spec_dir))
+}
+
+fn write_spec(dir: &Path, from: &str, to: &str) -> io::Result<()> {
+    fs::write(dir.join(Document::FILE), Document::Transfer(Transfer::new(from, to)).to_json())
 }

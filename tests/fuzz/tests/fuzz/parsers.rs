@@ -12,8 +12,9 @@ use berth_proto::convert::job_spec::{from_client, to_proto};
 use berth_proto::{bearer, codec, v1};
 use berth_shim::progress::{MarkerScanner, Tracker, Update};
 use berth_transfer_spec::connection::{self, fields};
+use berth_transfer_spec::document::Document;
 use berth_transfer_spec::options::Options;
-use berth_transfer_spec::rules;
+use berth_transfer_spec::{definition, rules};
 use berth_types::blob::{Blob, Digest};
 use berth_types::id::{IdPrefix, RunId};
 use berth_types::image_reference::Reference;
@@ -28,7 +29,7 @@ use berth_types::time::Timestamp;
 use berth_types::time::business::BusinessCalendar;
 use berth_types::time::date_math::DateExpression;
 use berth_types::time::window::{Grid, Size};
-use prost_reflect::prost::Message as _;
+use prost_reflect::prost::{Message as _, encode_length_delimiter};
 
 use crate::specs::CORPUS;
 
@@ -244,14 +245,41 @@ fn hostile_connections_are_safe() {
 fn hostile_transfers_are_safe() {
     let options = [
         "include=raw/{a,b}/**/[a-z]-1",
-        "cast=price=round, zone=+02:00\ntypes=price=numeric(12,2)",
-        "lookback=10m\nshare=0/4\ncsv.delimiter=tab",
+        "rows.cast=price=round, zone=+02:00\nrows.types=price=numeric(12,2)",
+        "rows.lookback=10m\ncsv.delimiter=tab",
     ];
     check_parser(&options, |text| {
-        let options = Options::parse(text.lines().filter_map(|line| line.split_once('=')));
+        let pairs = text.lines().filter_map(|line| line.split_once('='));
+        let arguments = pairs.filter_map(|(path, value)| Some((definition::at_path(path)?, value)));
+        let options = definition::tree_from_arguments(arguments).and_then(|tree| Options::from_tree(&tree));
         options.map(|options| rules::check("s3://lake/raw/", "/out/", &options)).is_ok()
     });
     check_parser(&["s3://lake/raw/2026/"], |from| rules::check(from, "/out/", &Options::default()).is_ok());
+}
+
+#[test]
+fn hostile_task_documents_are_safe() {
+    let valid = r#"{"transfer": {"from": "/in/", "to": "/out/", "options": {"files": {"mirror": 10}}}}"#;
+    check_parser(&[valid], |text| Document::from_json(text).is_ok());
+}
+
+#[test]
+fn deeply_nested_options_in_protobuf_are_rejected() {
+    // The keys of `OptionList.items` and `OptionValue.list`.
+    const KEYS: [u8; 2] = [0x0a, 0x22];
+    on_small_stack(|| {
+        // Small messages are limited by prost, and large ones by the codec's scan.
+        for (depth, is_valid) in [(4, true), (1_000, false), (5_000, false)] {
+            let mut bytes: Vec<u8> = Vec::new();
+            for key in KEYS.repeat(depth) {
+                let mut outer = vec![key];
+                encode_length_delimiter(bytes.len(), &mut outer).unwrap();
+                outer.append(&mut bytes);
+                bytes = outer;
+            }
+            assert_eq!(codec::decode::<v1::OptionValue>(bytes.into()).is_ok(), is_valid, "{depth}");
+        }
+    });
 }
 
 #[test]

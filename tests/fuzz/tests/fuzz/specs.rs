@@ -7,7 +7,7 @@ use berth_fuzz::{Acceptance, Fuzzer, SPECS, cases, message, on_small_stack};
 use berth_proto::convert::job_spec::{from_client, to_proto};
 use berth_proto::v1;
 use berth_spec::{parse, to_yaml};
-use berth_types::job_spec::{JobSpec, ScheduleOwner};
+use berth_types::job_spec::{JobSpec, ProgramSpec, ScheduleOwner, TaskSpec};
 use prost_reflect::{DescriptorPool, DynamicMessage};
 
 pub(crate) static CORPUS: LazyLock<[JobSpec; SPECS.len()]> = LazyLock::new(|| {
@@ -60,6 +60,11 @@ fn server_accepts_what_the_parser_accepts() {
     });
 }
 
+/// Returns whether a task only plans or verifies a transfer, which a spec file cannot express.
+fn is_inspection(task: &TaskSpec) -> bool {
+    matches!(&task.program, ProgramSpec::Transfer(transfer) if transfer.only.is_some())
+}
+
 /// Fails if the parser has a rule that is missing from `berth_types::job_spec::rules`.
 #[test]
 fn parser_accepts_what_the_server_accepts() {
@@ -69,6 +74,9 @@ fn parser_accepts_what_the_server_accepts() {
             let mutant = accepted_mutant(&mut fuzzer).filter(|spec| !CORPUS.contains(spec));
             acceptance.record(mutant.is_some());
             let Some(spec) = mutant else { continue };
+            if spec.tasks.iter().any(is_inspection) {
+                continue;
+            }
             if let Err(report) = parse(to_yaml(&spec).as_bytes(), "job.yaml") {
                 panic!("{}", report.render(false));
             }

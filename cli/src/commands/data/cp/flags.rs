@@ -2,14 +2,21 @@
 //! `berth-transfer` checks how they are combined.
 
 use berth_transfer_spec::definition::{self, Argument, Definition, Flag, Kind};
+use berth_transfer_spec::tree::Tree;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _, ValueParser};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
 
 use crate::commands::cluster::operator::parse_bytes;
 
-/// The names and values of the settings that the flags stand for.
+/// The options that the flags set, each with its argument.
 #[derive(Debug)]
-pub(super) struct Settings(pub(super) Vec<(&'static str, String)>);
+pub(super) struct Settings(Vec<(&'static Definition, String)>);
+
+impl Settings {
+    pub(super) fn to_tree(&self) -> Result<Tree, berth_transfer_spec::Error> {
+        definition::tree_from_arguments(self.0.iter().map(|(option, text)| (*option, text.as_str())))
+    }
+}
 
 impl Args for Settings {
     fn augment_args(command: Command) -> Command {
@@ -31,9 +38,9 @@ impl FromArgMatches for Settings {
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         for (option, flag) in all_flags() {
             if let Argument::Implied(value) = flag.argument {
-                self.0.extend(matches.get_flag(flag.long).then(|| (option.setting, value.to_owned())));
+                self.0.extend(matches.get_flag(flag.long).then(|| (option, value.to_owned())));
             } else if let Some(values) = matches.get_many::<String>(flag.long) {
-                self.0.extend(values.map(|value| (option.setting, value.clone())));
+                self.0.extend(values.map(|value| (option, value.clone())));
             }
         }
         Ok(())
@@ -70,7 +77,7 @@ fn build_arg(option: &Definition, flag: &Flag) -> Arg {
     }
 }
 
-/// Returns a parser that converts an argument to the value of its setting.
+/// Returns a parser that checks an argument, and converts sizes to bytes and durations to milliseconds.
 fn setting_parser(kind: Kind) -> ValueParser {
     match kind {
         Kind::Bool => PossibleValuesParser::new(["true", "false"]).into(),

@@ -361,9 +361,11 @@ mod tests {
             (Kind::Int(8), Some("5"), ["999999", "10"], Some("5")),
             (Kind::Float(8), Some("0"), ["-1.5", "NaN"], Some("-2")),
         ] {
-            let options = Options::parse(
-                [("newer_by", "at")].into_iter().chain(lookback.map(|text| ("lookback", text))),
-            );
+            let mut tree = serde_json::json!({ "rows": { "newer_by": "at" } });
+            if let Some(lookback) = lookback {
+                tree["rows"]["lookback"] = lookback.into();
+            }
+            let options = Options::from_tree(&serde_json::from_value(tree).unwrap());
             let mut window =
                 Window::new(&options.unwrap(), &[Column { kind, ..Column::text("at") }]).unwrap().unwrap();
             assert_eq!(window.start(now), None);

@@ -359,16 +359,14 @@ mod tests {
         fs::write(dir.path().join(MASK_KEY_FILE), "Jefe\n").unwrap();
         let mail = "what do ya want for nothing?";
         let hash = "5bdcc146bf60754e6a042426089575c7";
-        let settings = [
-            ("lookup", regions.to_str().unwrap()),
-            ("by", "region"),
-            ("take", "country"),
-            ("mask", "mail"),
-            ("drop", "region"),
-            ("rename", "country=land"),
-            ("add", "day=2026-01-31"),
-        ];
-        let options = Options::parse(settings).unwrap();
+        let tree = serde_json::json!({ "rows": {
+            "lookup": [{ "from": regions, "by": "region", "take": ["country"] }],
+            "mask": ["mail"],
+            "drop": ["region"],
+            "rename": { "country": "land" },
+            "add": { "day": "2026-01-31" },
+        } });
+        let options = Options::from_tree(&serde_json::from_value(tree).unwrap()).unwrap();
         let spec = TransferSpec { options, dir: dir.path().to_owned(), ..TransferSpec::default() };
         let transformer = Transformer::new(&spec, &["mail", "region"].map(Column::text)).unwrap();
         let row = |values: &[&str]| values.iter().map(|value| Some((*value).to_owned())).collect::<Row>();

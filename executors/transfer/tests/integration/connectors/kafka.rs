@@ -8,11 +8,12 @@ use std::fs;
 use std::ops::Range;
 
 use anyhow::{Result, ensure};
+use berth_transfer_spec::document::Queue;
 use serde_json::{Value, json};
 
 use super::{Fixture, kill_when};
 use crate::search::server::{Product, SearchServer};
-use crate::support::{PrivateCa, Run, Workspace, random_bytes, wait_for};
+use crate::support::{PrivateCa, Run, Workspace, documents, random_bytes, wait_for};
 use broker::Broker;
 
 pub(crate) mod broker;
@@ -489,11 +490,8 @@ fn poller_reports_each_committed_offset_once(_: &Fixture, broker: &Broker) -> Re
     let workspace = Workspace::new()?;
     broker.connect(&workspace)?;
     let poll = |checkpoint: &str| {
-        workspace.write(
-            "spec/wait",
-            format!("until 1\nmessages kafka://bus/orders-in\ncheckpoint {checkpoint}\n"),
-        )?;
-        workspace.run("")
+        let queue = Queue { location: "kafka://bus/orders-in".to_owned(), base64: false };
+        workspace.run_document(&documents::queue_poll(queue, checkpoint))
     };
     let range = |run: &Run| -> Result<Value> {
         Ok(serde_json::from_str(run.output("message").split_once(' ').unwrap_or_default().1)?)

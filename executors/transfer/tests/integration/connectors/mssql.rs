@@ -5,10 +5,11 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use berth_test_support::{free_port, require_variable};
+use berth_transfer_spec::document::Document;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{PrivateCa, Server, Workspace};
+use crate::support::{PrivateCa, Server, Workspace, documents};
 
 /// Parts of the statements that look up a table, list its columns, describe a query, and count and read rows.
 const TABLE: &str = "IN ('U', 'V')";
@@ -92,14 +93,11 @@ fn statement_returns_outputs() -> Result<()> {
     let responses = json!({"WHERE A = @P1": [[1], [2]], "SELECT ROWCOUNT_BIG()": [[7]]});
     let server = start_mock(&program, &workspace, json!({"responses": responses}))?;
     connect(&workspace, server.port, "")?;
-    let run = |statement: &str| {
-        workspace
-            .write("spec/sql", format!("connection erp\ntransaction false\nstatement\n{statement}\n"))?;
-        workspace.run("")
-    };
-    run("text SELECT A FROM T WHERE A = \nvalue 1")?.expect(0, "")?.expect_output("rows", 2)?;
-    run("text DELETE FROM T")?.expect(0, "")?.expect_output("rows", 7)?;
-    run("text SELECT '\nvalue 1\ntext '")?.expect(64, "inside quotes").map(drop)
+    let run =
+        |statement: &str| workspace.run_document(&Document::Sql(documents::sql("erp", false, &[statement])));
+    run("SELECT A FROM T WHERE A = «1»")?.expect(0, "")?.expect_output("rows", 2)?;
+    run("DELETE FROM T")?.expect(0, "")?.expect_output("rows", 7)?;
+    run("SELECT '«1»'")?.expect(64, "inside quotes").map(drop)
 }
 
 #[test]

@@ -5,9 +5,10 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
 use berth_test_support::require_variable;
+use berth_transfer_spec::document::Document;
 
 use super::Fixture;
-use crate::support::{Run, stdout_of, wait_for};
+use crate::support::{Run, documents, stdout_of, wait_for};
 
 /// Starts PostgreSQL with a second connection, `sql`, which reaches it through the shared code.
 pub(super) fn start() -> Result<Option<Fixture>> {
@@ -179,20 +180,22 @@ fn merge_applies_the_deletions_of_a_stream() -> Result<()> {
 fn statements_are_applied_once_or_not_at_all() -> Result<()> {
     let Some(fixture) = start()? else { return Ok(()) };
     fixture.sql("CREATE TABLE t (a text)")?;
-    let run = |id: &str, last: &str| {
-        let insert = "statement\ntext INSERT INTO t VALUES (\nvalue it's\ntext )";
-        fixture.workspace.write("spec/sql", format!("connection sql\ntransaction true\n{insert}\n{last}"))?;
-        Run::of(fixture.command("", "", "")?.env("BERTH_RUN_ID", id).env("BERTH_TASK", "task"))
+    let run = |id: &str, last: &[&str]| {
+        let mut statements = vec!["INSERT INTO t VALUES («it's»)"];
+        statements.extend_from_slice(last);
+        let document = Document::Sql(documents::sql("sql", true, &statements));
+        let mut command = fixture.with_connectors(fixture.workspace.command_for(&document)?)?;
+        Run::of(command.env("BERTH_RUN_ID", id).env("BERTH_TASK", "task"))
     };
-    run("1", "statement\ntext SELECT 1 / 0")?.expect(79, "statement 2")?;
-    run("1", "statement\ntext ROLLBACK")?.expect(64, "has ended the task's transaction")?;
-    run("1", "statement\ntext VALUES (1), (2)")?.expect(0, "")?.expect_output("rows", 2)?;
-    run("1", "")?.expect(0, "")?.expect_output("rows", 2)?;
+    run("1", &["SELECT 1 / 0"])?.expect(79, "statement 2")?;
+    run("1", &["ROLLBACK"])?.expect(64, "has ended the task's transaction")?;
+    run("1", &["VALUES (1), (2)"])?.expect(0, "")?.expect_output("rows", 2)?;
+    run("1", &[])?.expect(0, "")?.expect_output("rows", 2)?;
     ensure!(fixture.sql("SELECT string_agg(a, ' ') FROM t")? == "it's");
 
     // A statement that commits must not make the next attempt succeed.
-    run("2", "statement\ntext COMMIT\nstatement\ntext SELECT 1 / 0")?.expect(79, "statement 3")?;
-    run("2", "")?.expect(64, "has ended the task's transaction").map(drop)
+    run("2", &["COMMIT", "SELECT 1 / 0"])?.expect(79, "statement 3")?;
+    run("2", &[])?.expect(64, "has ended the task's transaction").map(drop)
 }
 
 #[test]

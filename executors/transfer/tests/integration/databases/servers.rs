@@ -8,12 +8,13 @@ use std::process::{Command, Output};
 
 use anyhow::{Context as _, Result, ensure};
 use berth_test_support::{free_port, require_variable};
+use berth_transfer_spec::document::Document;
 use mysql::prelude::Queryable as _;
 use nix::sys::signal::Signal;
 use nix::unistd::{Uid, User};
 use tempfile::TempDir;
 
-use crate::support::{Server, wait_for};
+use crate::support::{Server, documents, wait_for};
 
 fn ensure_success(output: &Output) -> Result<()> {
     ensure!(output.status.success(), "{output:?}");
@@ -82,9 +83,13 @@ impl Databases {
     /// Builds the command for a transfer spec. In the spec, the connection `crm` is PostgreSQL and `shop` is
     /// MariaDB.
     pub(crate) fn command(&self, spec: &str) -> Result<Command> {
+        self.command_for(&documents::transfer(spec)?)
+    }
+
+    pub(crate) fn command_for(&self, document: &Document) -> Result<Command> {
         let dir = self.home.path().join("order");
         fs::create_dir_all(&dir)?;
-        fs::write(dir.join("order"), spec)?;
+        documents::write(&dir, document)?;
         let crm =
             format!("kind=pg\nendpoint=127.0.0.1:{}/postgres\naccount=postgres\n\n", self.postgres.port);
         fs::write(dir.join("crm.connection"), crm)?;

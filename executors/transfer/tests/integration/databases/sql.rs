@@ -5,11 +5,12 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Result, ensure};
+use berth_transfer_spec::document::Document;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::servers::Databases;
-use crate::support::{Run, wait_for};
+use crate::support::{Run, documents, wait_for};
 
 struct Database<'a> {
     servers: &'a Databases,
@@ -28,13 +29,8 @@ impl Database<'_> {
 
     /// Returns the command for a task of the run `run`. In a statement, `«a»` is a variable with the value `a`.
     fn task(&self, run: &str, transaction: bool, statements: &[&str]) -> Result<Command> {
-        let mut command = self.servers.command("")?;
-        let mut spec = format!("connection {}\ntransaction {transaction}\n", self.connection);
-        for statement in statements {
-            spec +=
-                &format!("statement \ntext {}\n", statement.replace('«', "\nvalue ").replace('»', "\ntext "));
-        }
-        fs::write(self.servers.home.path().join("order/sql"), spec)?;
+        let sql = documents::sql(self.connection, transaction, statements);
+        let mut command = self.servers.command_for(&Document::Sql(sql))?;
         command.env("BERTH_RUN_ID", run);
         Ok(command)
     }
@@ -107,7 +103,7 @@ fn rolls_back_on_error(database: &Database<'_>) -> Result<()> {
     let maintenance = if database.is_postgres() { "VACUUM orders" } else { "CREATE TABLE other (id int)" };
     database.run("failed", &[insert, duplicate])?.expect(79, "cannot run statement 2")?;
     database.run("failed", &[insert, maintenance])?.expect(64, "set `transaction: false`")?;
-    database.run("failed", &[insert, "SELECT 'a\\nb=c' AS note"])?.expect(79, "not a single line")?;
+    database.run("failed", &[insert, "SELECT 'a\nb=c' AS note"])?.expect(79, "not a single line")?;
     ensure!(database.count("failed")? == "0");
     Run::of(&mut database.task("failed", false, &[insert, maintenance, duplicate])?)?
         .expect(79, "statement 3")?;
@@ -150,10 +146,11 @@ fn applies_again_when_rerun(database: &Database<'_>) -> Result<()> {
         "INSERT INTO orders (note) VALUES ('rerun')",
         "SELECT count(*) AS n FROM orders WHERE note = 'rerun'",
     ];
-    for (setting, count) in [("", 1), ("", 1), ("rerun 1\n", 2), ("rerun 1\n", 2), ("rerun 2\n", 3)] {
-        let mut command = database.task("rerun", true, &statements)?;
-        let file = database.servers.home.path().join("order/sql");
-        fs::write(&file, format!("{setting}{}", fs::read_to_string(&file)?))?;
+    for (rerun, count) in [(0, 1), (0, 1), (1, 2), (1, 2), (2, 3)] {
+        let mut sql = documents::sql(database.connection, true, &statements);
+        sql.attempt.rerun = rerun;
+        let mut command = database.servers.command_for(&Document::Sql(sql))?;
+        command.env("BERTH_RUN_ID", "rerun");
         Run::of(&mut command)?.expect(0, "")?.expect_output("n", count)?;
     }
     ensure!(database.count("rerun")? == "3");

@@ -1,13 +1,12 @@
 //! Azure Blob Storage.
 
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
 
 use super::{ANY_STORE, Case, Fixture, GZIP, LARGE, cases, ensure_headers};
-use crate::support::{Azurite, ObjectStore as _, Run, random_bytes, stdout_of};
+use crate::support::{Azurite, ObjectStore as _, random_bytes, stdout_of};
 
 /// The properties of a blob, as the headers of a download.
 pub(super) const PROPERTIES: [&str; 6] = [
@@ -242,16 +241,7 @@ fn uploads_without_read_permission(fixture: &Fixture<'_>) -> Result<()> {
 fn tests_connection_with_container_sas(fixture: &Fixture<'_>) -> Result<()> {
     fixture.connect("wrong", &fixture.store.connection().replace("\n\n", "\n\nQUFB"))?;
     for (name, code) in [("lake", 0), ("racwdl", 0), ("r", 0), ("wrong", 77)] {
-        fixture.workspace.write(
-            "spec/wait",
-            format!(
-                "connection {name}
-"
-            ),
-        )?;
-        let run = Run::of(&mut fixture.workspace.command("")?);
-        fs::remove_file(fixture.workspace.path("spec/wait"))?;
-        run?.expect(code, "")?;
+        fixture.workspace.test_connection(name)?.expect(code, "")?;
     }
     Ok(())
 }

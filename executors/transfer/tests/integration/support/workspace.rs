@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use berth_transfer_spec::document::{Document, Subject, Wait};
 use tempfile::TempDir;
 
-use super::stdout_of;
+use super::{documents, stdout_of};
 
 /// Returns bytes that do not compress or repeat. The same length always gives the same bytes.
 pub(crate) fn random_bytes(length: usize) -> Vec<u8> {
@@ -65,15 +66,17 @@ impl Workspace {
 
     /// Does what `berth connection test` does.
     pub(crate) fn test_connection(&self, name: &str) -> Result<Run> {
-        let conditions = self.write("spec/wait", format!("until 1\nconnection {name}\n"))?;
-        let run = self.run("");
-        fs::remove_file(conditions)?;
-        run
+        self.run_document(&Document::Wait(Wait::once(Subject::Connection(name.to_owned()))))
     }
 
-    /// Writes a spec, in which `$DIR` stands for the workspace, and returns the command that runs it.
+    /// Returns the command for a [`documents::transfer`], in which `$DIR` stands for the workspace.
     pub(crate) fn command(&self, spec: &str) -> Result<Command> {
-        fs::write(self.spec_dir().join("order"), spec.replace("$DIR", &self.dir().to_string_lossy()))?;
+        self.command_for(&documents::transfer(&spec.replace("$DIR", &self.dir().to_string_lossy()))?)
+    }
+
+    /// Writes a document, and returns the command that runs it.
+    pub(crate) fn command_for(&self, document: &Document) -> Result<Command> {
+        documents::write(&self.spec_dir(), document)?;
         let mut command = Command::new(env!("CARGO_BIN_EXE_berth-transfer"));
         command.arg(self.spec_dir()).current_dir(self.dir());
         for inherited in ["BERTH_RUN_ID", "BERTH_TASK", "BERTH_OUTPUT", "BERTH_SOCK"] {
@@ -85,6 +88,10 @@ impl Workspace {
     /// Runs a spec to its end. See [`Workspace::command`].
     pub(crate) fn run(&self, spec: &str) -> Result<Run> {
         Ok(Run { spec: spec.to_owned(), ..Run::of(&mut self.command(spec)?)? })
+    }
+
+    pub(crate) fn run_document(&self, document: &Document) -> Result<Run> {
+        Run::of(&mut self.command_for(document)?)
     }
 
     /// Runs a spec as a user to whom file modes apply. As root, it gives the workspace to that user.

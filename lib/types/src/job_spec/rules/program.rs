@@ -7,8 +7,8 @@ use berth_transfer_spec::definition::{self, Kind};
 use super::{Checked, Violation, at_most, distinct, duration, ensure, in_range, no_error, valid_name};
 use crate::job_spec::limits::{self, Bounds};
 use crate::job_spec::{
-    CONDITIONS_MAX, Condition, ConditionKind, Container, FakeProgram, OPTIONS_MAX, PORTS_MAX, Port,
-    ProgramSpec, Remote, Transfer, VolumeMount, Wait,
+    CONDITIONS_MAX, Condition, ConditionKind, Container, FakeProgram, OPTIONS_MAX, OptionValue, PORTS_MAX,
+    Port, ProgramSpec, Remote, Transfer, VolumeMount, Wait,
 };
 use crate::model::OUTPUT_BYTES_MAX;
 use crate::name::{NameKind, is_secret_name};
@@ -77,11 +77,11 @@ fn check_container(container: &Container) -> Checked {
 fn check_transfer(transfer: &Transfer) -> Checked {
     no_error("transfer.from", Transfer::location_error(&transfer.from))?;
     no_error("transfer.to", Transfer::destination_error(&transfer.to))?;
-    at_most("transfer", transfer.options.len(), OPTIONS_MAX)?;
-    let mut numeric = Vec::new();
-    for (name, value) in &transfer.options {
-        let value = value.to_string();
-        let Some(option) = definition::of_setting(name, &value) else { continue };
+    at_most("transfer", transfer.options.leaf_count(), OPTIONS_MAX)?;
+
+    let options =
+        definition::resolve(&transfer.options).map_err(|error| Violation::new("transfer", error))?;
+    for (option, value) in options {
         let bounds = match option.kind {
             Kind::Integer { min, max } => Bounds::number(min, max),
             Kind::Size => limits::BYTES,
@@ -94,10 +94,9 @@ fn check_transfer(transfer: &Transfer) -> Checked {
             | Kind::Map
             | Kind::Lookups => continue,
         };
-        number(format_args!("transfer.{}", option.path()), &value, bounds)?;
-        numeric.push(name);
+        number(format_args!("transfer.{}", option.path()), value, bounds)?;
     }
-    distinct("transfer", numeric.iter())?;
+
     no_error("transfer.rows.lookup", transfer.lookups().find_map(Transfer::location_error))?;
     no_error("transfer", transfer.check_options().err().map(|error| error.message))
 }
@@ -114,7 +113,7 @@ fn check_wait(Wait { conditions, every, timeout, runs_anyway, skips }: &Wait) ->
 fn check_condition(Condition { kind, subject, settings }: &Condition) -> Checked {
     ensure("wait", !kind.finds_events(), "cannot wait for new files or messages; use `events` instead")?;
     no_error("wait", kind.subject_error(subject).map(|error| format!("`{}` {error}", kind.as_str())))?;
-    for (name, value) in settings {
+    for (name, value) in settings.iter() {
         let applies = (name == "status") == (*kind == ConditionKind::Http);
         let bounds = bounds_of(name, &CONDITION_SETTINGS).filter(|_| applies).ok_or_else(|| {
             Violation::new("wait", format_args!("`{name}` does not apply to `{}`", kind.as_str()))
@@ -127,21 +126,31 @@ fn check_condition(Condition { kind, subject, settings }: &Condition) -> Checked
 fn check_remote(remote: &Remote) -> Checked {
     distinct("remote", remote.settings.iter().map(|(name, _)| name))?;
     no_error("remote", remote.validation_error())?;
-    remote.settings.iter().try_for_each(|(name, value)| match name.as_str() {
-        "every" => number("remote.every", &value.to_string(), limits::POLL),
-        "idempotent" => ensure("remote.idempotent", value.to_string() == "true", "must be `true` or absent"),
-        _ => ensure(format_args!("remote.{name}"), !value.is_empty(), "must not be empty"),
-    })
+    remote.settings.iter().try_for_each(|(name, value)| check_remote_setting(name, value))
+}
+
+fn check_remote_setting(name: &str, value: &OptionValue) -> Checked {
+    let field = format!("remote.{name}");
+    let is_text = |value: &OptionValue| value.as_text().is_some_and(|text| !text.is_empty());
+    match name {
+        "every" => number(field, value, limits::POLL),
+        "idempotent" => ensure(field, matches!(value, OptionValue::Bool(_)), "must be a boolean"),
+        "headers" | "succeeded" | "failed" => {
+            let items = value.as_list().unwrap_or_default();
+            let is_valid = !items.is_empty() && items.iter().all(is_text);
+            ensure(field, is_valid, "must be a list of one or more non-empty strings")
+        }
+        _ => ensure(field, is_text(value), "must be a non-empty string"),
+    }
 }
 
 fn bounds_of(name: &str, table: &[(&str, Bounds)]) -> Option<Bounds> {
     table.iter().find(|(known, _)| *known == name).map(|(_, bounds)| *bounds)
 }
 
-/// Checks a number that is stored as text.
-fn number(field: impl Display, text: &str, bounds: Bounds) -> Checked {
-    match text.parse::<u64>() {
-        Ok(value) => in_range(field, Some(value), bounds),
-        Err(_) => Err(Violation::new(field, "must be a whole number")),
+fn number(field: impl Display, value: &OptionValue, bounds: Bounds) -> Checked {
+    match value.as_number() {
+        Some(number) => in_range(field, Some(number), bounds),
+        None => Err(Violation::new(field, "must be a whole number")),
     }
 }

@@ -3,7 +3,7 @@
 use berth_types::assignment::Program;
 use berth_types::id::{AttemptHandle, StepHandle};
 use berth_types::job_spec::template::{Piece, Template};
-use berth_types::job_spec::{ProgramSpec, PythonEntry};
+use berth_types::job_spec::{OptionTree, OptionValue, ProgramSpec, PythonEntry};
 
 use super::context::LaunchContext;
 use super::{DateFormatter, Error};
@@ -78,20 +78,18 @@ impl LaunchContext<'_> {
     fn builtin_settings(&self) -> Result<Vec<(String, String)>, Error> {
         match &self.spec.program {
             ProgramSpec::Transfer(transfer) => {
-                let options = transfer.options.iter().map(|(name, value)| self.entry(name, value));
-                [self.entry("from", &transfer.from), self.entry("to", &transfer.to)]
-                    .into_iter()
-                    .chain(options)
-                    .collect()
+                let mut entries = vec![self.entry("from", &transfer.from)?, self.entry("to", &transfer.to)?];
+                entries.extend(self.option_entries("", &transfer.options)?);
+                entries
+                    .extend(transfer.only.as_ref().map(|only| ("only".to_owned(), only.as_str().to_owned())));
+                Ok(entries)
             }
             ProgramSpec::Wait(wait) => wait
                 .conditions
                 .iter()
                 .map(|condition| self.entry(condition.kind.as_str(), &condition.subject))
                 .collect(),
-            ProgramSpec::Remote(remote) => {
-                remote.settings.iter().map(|(name, value)| self.entry(name, value)).collect()
-            }
+            ProgramSpec::Remote(remote) => self.option_entries("", &remote.settings),
             ProgramSpec::Sql(sql) => {
                 let statements = sql.statements.iter().map(|statement| self.entry("statement", statement));
                 std::iter::once(Ok(("connection".to_owned(), sql.connection.clone())))
@@ -110,6 +108,33 @@ impl LaunchContext<'_> {
             | ProgramSpec::Fake(_)
             | ProgramSpec::Control(_) => Ok(Vec::new()),
         }
+    }
+
+    /// Lists options by their paths, such as `rows.mode`. The items of a list share its path.
+    fn option_entries(&self, prefix: &str, options: &OptionTree) -> Result<Vec<(String, String)>, Error> {
+        let mut entries = Vec::new();
+        for (key, value) in options.iter() {
+            self.add_option(&format!("{prefix}{key}"), value, &mut entries)?;
+        }
+        Ok(entries)
+    }
+
+    fn add_option(
+        &self,
+        path: &str,
+        value: &OptionValue,
+        entries: &mut Vec<(String, String)>,
+    ) -> Result<(), Error> {
+        match value {
+            OptionValue::Bool(flag) => entries.push((path.to_owned(), flag.to_string())),
+            OptionValue::Number(number) => entries.push((path.to_owned(), number.to_string())),
+            OptionValue::Text(template) => entries.push(self.entry(path, template)?),
+            OptionValue::List(items) => {
+                items.iter().try_for_each(|item| self.add_option(path, item, entries))?
+            }
+            OptionValue::Map(tree) => entries.extend(self.option_entries(&format!("{path}."), tree)?),
+        }
+        Ok(())
     }
 
     fn entry(&self, name: &str, template: &Template) -> Result<(String, String), Error> {

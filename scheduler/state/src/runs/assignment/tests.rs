@@ -1,12 +1,13 @@
+use berth_types::assignment::document::{self, Document, Shard, Value};
 use berth_types::assignment::{FileSource, Launch, Limits, Part, Program};
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{AttemptUpdate, Command, DrainRequest, Placement, Registration, RetryRun};
-use berth_types::fixtures::{test_job, test_node, test_task};
+use berth_types::fixtures::{test_job, test_node, test_options, test_task};
 use berth_types::id::{RunHandle, RunId, TaskHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    Count, ExecutorKind, FakeProgram, JobSpec, Param, ParamKind, ProgramSpec, Remote, Retry, TaskSpec,
-    Transfer, Trigger,
+    Count, ExecutorKind, FakeProgram, JobSpec, OptionTree, Param, ParamKind, ProgramSpec, Remote, Retry,
+    TaskSpec, Transfer, Trigger,
 };
 use berth_types::model::{Progress, RemoteJobState, Usage};
 use berth_types::reason::{EndReason, FailureSource};
@@ -33,6 +34,21 @@ fn node() -> Registration {
 fn exec(name: &str, after: &[u16], command: &[&str]) -> TaskSpec {
     let command = command.iter().map(|text| Template::parse(text).unwrap()).collect();
     TaskSpec { program: ProgramSpec::Exec { command }, ..test_task(name, after) }
+}
+
+fn document_of(launch: &Launch) -> Document {
+    let FileSource::Text(json) = &launch.files[0].source else { panic!("{:?}", launch.files) };
+    Document::from_json(json).unwrap()
+}
+
+fn transfer_of(launch: &Launch) -> document::Transfer {
+    let Document::Transfer(transfer) = document_of(launch) else { panic!("{:?}", launch.files) };
+    transfer
+}
+
+fn remote_of(launch: &Launch) -> document::Remote {
+    let Document::Remote(remote) = document_of(launch) else { panic!("{:?}", launch.files) };
+    remote
 }
 
 struct Scenario {
@@ -158,19 +174,16 @@ fn substitutes_every_variable() {
 
 #[test]
 fn array_shards_transfer_unless_destination_is_per_task() {
-    let spec_of = |to: &str| {
+    let shard_of = |to: &str| {
         let location = |text: &str| Template::parse(text).unwrap();
-        let transfer = Transfer { from: location("/in/"), to: location(to), options: Vec::new() };
+        let transfer = Transfer::new(location("/in/"), location(to));
         let program = ProgramSpec::Transfer(transfer);
         let task = TaskSpec { program, count: Count::Fixed(3), ..test_task("copy", &[]) };
         let launch = launch_of(Scenario::of(vec![task]).assignment(0, 0).unwrap());
-        match &launch.files[0].source {
-            FileSource::Text(text) => text.clone(),
-            other => panic!("{other:?}"),
-        }
+        transfer_of(&launch).attempt.shard
     };
-    assert!(spec_of("/out/").contains("share 0/3\n"));
-    assert_eq!(spec_of("/out/${task.index}/").matches("share").count(), 0);
+    assert_eq!(shard_of("/out/"), Some(Shard { index: 0, count: 3 }));
+    assert_eq!(shard_of("/out/${task.index}/"), None);
 }
 
 #[test]
@@ -513,7 +526,7 @@ fn parameter_uses_run_value_or_default() {
 #[test]
 fn attempts_share_remote_job_until_it_fails_or_is_cancelled() {
     let remote = |name| {
-        let settings = vec![("submit".to_owned(), Template::parse("https://h/{key}").unwrap())];
+        let settings = test_options(r#"{"submit": "https://h/{key}"}"#);
         let retry = Retry { max_attempts: 10, initial: Millis(0), ..Retry::default() };
         TaskSpec { program: ProgramSpec::Remote(Remote { settings }), retry, ..test_task(name, &[]) }
     };
@@ -522,7 +535,7 @@ fn attempts_share_remote_job_until_it_fails_or_is_cancelled() {
     let attempt = |scenario: &mut Scenario, position: u16, reason: EndReason, progress: Option<Progress>| {
         scenario.cluster.advance_all();
         let attempt = scenario.start(position, 0);
-        let files = launch_of(resolve(&scenario.cluster.state, attempt, date_in_utc).unwrap()).files;
+        let launch = launch_of(resolve(&scenario.cluster.state, attempt, date_in_utc).unwrap());
         let at = scenario.cluster.now;
         let end = AttemptUpdate::Ended {
             reason,
@@ -535,7 +548,8 @@ fn attempts_share_remote_job_until_it_fails_or_is_cancelled() {
             progress,
         };
         scenario.cluster.report(attempt, end);
-        (files[0].source.clone(), files.iter().any(|file| file.path.ends_with("remote/submitted")))
+        let facts = remote_of(&launch).attempt;
+        (facts.key, facts.submitted)
     };
     let mut keys = Vec::new();
     let reported = |remote_job| Some(Progress { note: "job 7".into(), remote_job, ..Progress::default() });
@@ -583,14 +597,37 @@ fn data_cannot_refer_to_secret() {
 }
 
 #[test]
+fn data_cannot_change_structure_of_options() {
+    let [from, to] = ["/in.csv", "pg://db/t"].map(Template::literal);
+    let options = test_options(r#"{"rows": {"add": {"note": "${params.p}"}}}"#);
+    let program = ProgramSpec::Transfer(Transfer { from, to, options, only: None });
+    let task = TaskSpec { program, ..test_task("a", &[]) };
+
+    let value = "\", \"admin\": \"yes\n\\";
+    let launch = launch_of(with_param(task, value).assignment(0, 0).unwrap());
+    let added = transfer_of(&launch).to_options().unwrap().transforms.add;
+    assert_eq!(added, [("note".to_owned(), value.to_owned())]);
+}
+
+#[test]
+fn secret_of_remote_job_stays_out_of_the_document() {
+    let settings = test_options(r#"{"headers": ["A: b", "Key: ${secrets.api}"]}"#);
+    let task = TaskSpec { program: ProgramSpec::Remote(Remote { settings }), ..test_task("a", &[]) };
+    let launch = launch_of(Scenario::of(vec![task]).assignment(0, 0).unwrap());
+
+    let json = document_of(&launch).to_json();
+    assert!(json.contains(r#""headers":["A: b",{"file":"remote/0"}]"#), "{json}");
+    assert_eq!(launch.files[1].path, ".transfer/remote/0");
+    let FileSource::SecretText(parts) = &launch.files[1].source else { panic!("{:?}", launch.files) };
+    assert!(parts.starts_with(&[Part::Text("Key: ".into()), Part::Secret("api".into())]));
+}
+
+#[test]
 fn data_cannot_turn_location_into_command() {
     let copy = |from: &str| {
         let from = Template::parse(from).unwrap();
         let to = Template::literal("/out/");
-        TaskSpec {
-            program: ProgramSpec::Transfer(Transfer { from, to, options: vec![] }),
-            ..test_task("a", &[])
-        }
+        TaskSpec { program: ProgramSpec::Transfer(Transfer::new(from, to)), ..test_task("a", &[]) }
     };
     for (from, value) in [("${params.p}", "pipe:id"), ("p${params.p}", "ipe:id"), ("${params.p}:id", "pipe")]
     {
@@ -606,7 +643,7 @@ fn data_cannot_turn_location_into_command() {
 #[test]
 fn data_cannot_change_structure_of_remote_request() {
     let remote = |name: &str, text: &str| {
-        let settings = vec![(name.to_owned(), Template::parse(text).unwrap())];
+        let settings = OptionTree::from_iter([(name, Value::Text(Template::parse(text).unwrap()))]);
         TaskSpec { program: ProgramSpec::Remote(Remote { settings }), ..test_task("a", &[]) }
     };
     for (name, text, value, expected) in [
@@ -625,7 +662,7 @@ fn data_cannot_change_structure_of_remote_request() {
         ("body", r#"{"a": ${params.p}}"#, "1.5", r#"{"a": 1.5}"#),
     ] {
         let launch = launch_of(with_param(remote(name, text), value).assignment(0, 0).unwrap());
-        assert_eq!(launch.files[1].source, FileSource::Text(expected.into()));
+        assert_eq!(remote_of(&launch).options.get(name), Some(&Value::Text(expected.to_owned())));
     }
     let headers = remote("headers", "X-Day: ${params.p}");
     assert!(with_param(headers, "1\nX-Admin: yes").failure(0, 0).contains("line break"));

@@ -1,9 +1,14 @@
 //! Renders the input files of the `berth-transfer` helper, which runs data transfers, wait tasks, SQL
 //! statements and remote jobs.
 
-use berth_types::assignment::{FileSource, LaunchFile, Part, TRANSFER_DIR, format_setting};
+use berth_types::assignment::document::{
+    self, Document, RemoteAttempt, RemoteText, Shard, SqlAttempt, Subject, TransferAttempt, Tree, Value,
+};
+use berth_types::assignment::{FileSource, LaunchFile, Part, TRANSFER_DIR};
 use berth_types::job_spec::template::{Piece, Template};
-use berth_types::job_spec::{CONNECTION_PREFIX, ConditionKind, Remote, Sql, Transfer, Wait};
+use berth_types::job_spec::{
+    CONNECTION_PREFIX, Condition, ConditionKind, OptionTree, Remote, Sql, Transfer, Wait,
+};
 use berth_types::model::{Attempt, AttemptState, RemoteJobState};
 use berth_types::reason::EndReason;
 use berth_types::resources::MEMORY;
@@ -15,108 +20,173 @@ use crate::hooks;
 
 /// The result of `berth-transfer` if the remote job failed.
 const JOB_FAILED: EndReason = EndReason::FailedExit(1);
+/// A lower bound on the JSON around each value of a condition, which is charged before the document is complete.
+const FIELD_BYTES_MIN: usize = 12;
 
 impl LaunchContext<'_> {
-    /// Returns the files for a transfer: the transfer spec, with one line per setting, and one file per
-    /// connection.
+    /// Returns the files for a transfer.
     pub(super) fn transfer_files(&self, transfer: &Transfer) -> Result<Vec<LaunchFile>, Error> {
-        let memory = self.spec.memory_max.or_else(|| self.spec.resources.get(MEMORY).copied());
-        let mut spec = String::new();
-        for (name, location) in [("from", &transfer.from), ("to", &transfer.to)] {
-            spec.push_str(&format_setting(name, &self.render_as(location, Syntax::Location)?));
-        }
-        for (name, value) in &transfer.options {
-            spec.push_str(&format_setting(name, &self.render(value)?));
-        }
-        spec.extend(memory.map(|bytes| format_setting("memory", &bytes.to_string())));
-        if self.step.size > 1 && transfer.is_sharded(&self.spec.env) {
-            spec.push_str(&format_setting("share", &format!("{}/{}", self.index, self.step.size)));
-        }
-        spec.extend(self.rerun_setting());
-        let mut files = transfer_dir("order", spec, transfer.connections());
+        let is_sharded = self.step.size > 1 && transfer.is_sharded(&self.spec.env);
+        let document = Document::Transfer(document::Transfer {
+            from: self.render_as(&transfer.from, Syntax::Location)?,
+            to: self.render_as(&transfer.to, Syntax::Location)?,
+            options: self.render_options(&transfer.options)?,
+            attempt: TransferAttempt {
+                memory_bytes: self.spec.memory_max.or_else(|| self.spec.resources.get(MEMORY).copied()),
+                shard: is_sharded.then_some(Shard { index: self.index, count: self.step.size }),
+                rerun: self.reruns(),
+                ..transfer.base_attempt()
+            },
+        });
+
+        let mut files = self.transfer_dir(&document, transfer.connections())?;
         let secret = |name| FileSource::SecretText(vec![Part::Secret(name)]);
         files.extend(transfer.mask_key().map(|name| file("mask_key", secret(name))));
         Ok(files)
     }
 
-    /// Returns the number of times that the whole step or this item was rerun, if it was. Retrying a failed task does
-    /// not count.
-    fn rerun_setting(&self) -> Option<String> {
+    /// Returns the number of times that the whole step or this item was rerun. Retrying a failed task does not count.
+    fn reruns(&self) -> u64 {
         let pairs = self.all_attempts().zip(self.all_attempts().skip(1));
         let repeats = pairs.filter(|(later, earlier)| later.task == earlier.task && is_complete(earlier));
-        let reruns = self.step.previous_tasks().len() + repeats.count();
-        (reruns > 0).then(|| format_setting("rerun", &reruns.to_string()))
+        (self.step.previous_tasks().len() + repeats.count()) as u64
     }
 
     /// Returns the files for a task that waits for conditions.
     pub(super) fn wait_files(&self, wait: &Wait) -> Result<Vec<LaunchFile>, Error> {
-        let mut spec = format_setting("every", &wait.every.0.to_string());
+        let mut rendered = document::Wait {
+            every: Some(wait.every.0),
+            runs_anyway: wait.runs_anyway,
+            ..document::Wait::default()
+        };
         if let Some(timeout) = wait.timeout {
             // The timeout is measured from the task's first attempt, so retries do not extend it.
             let first = self.attempts().last().unwrap_or(self.attempt()?);
-            spec.push_str(&format_setting("until", &(first.placed + timeout).0.to_string()));
+            rendered.attempt.deadline_ms = Some((first.placed + timeout).0);
         }
-        if wait.runs_anyway {
-            spec.push_str(&format_setting("on_timeout", "run"));
-        }
+
+        let mut bytes = 0;
         for condition in &wait.conditions {
             let subjects = match hooks::uris_to_check(self.state, self.run, condition) {
                 Some(uris) => uris,
                 None => vec![self.render(&condition.subject)?],
             };
             for subject in subjects {
-                if condition.kind == ConditionKind::Exists && resembles_duration(&subject) {
-                    return Err(Error::DurationAsLocation { text: subject });
-                }
-                spec.push_str(&format_setting(condition.kind.as_str(), &subject));
-                condition
-                    .settings
-                    .iter()
-                    .for_each(|(name, value)| spec.push_str(&format_setting(name, value)));
-                self.budget.reach_bytes(spec.len())?;
-            }
-            if condition.kind == ConditionKind::New {
-                let known =
-                    hooks::known_files(self.state, self.run.job).iter().map(|hash| format!("{hash:x}"));
-                spec.push_str(&format_setting("known", &known.collect::<Vec<_>>().join(" ")));
-            }
-            if condition.kind == ConditionKind::Messages {
-                let checkpoint = hooks::poller_checkpoint(self.state, self.run.job);
-                spec.extend(checkpoint.map(|checkpoint| format_setting("checkpoint", checkpoint)));
+                bytes += subject.len() + FIELD_BYTES_MIN * (1 + condition.settings.leaf_count());
+                self.budget.reach_bytes(bytes)?;
+                self.add_condition(&mut rendered, condition, subject)?;
             }
         }
-        Ok(transfer_dir("wait", spec, wait.connections()))
+        self.transfer_dir(&Document::Wait(rendered), wait.connections())
     }
 
-    /// Returns the files for an `sql` task. The text of a statement and the values of its variables are separate
-    /// settings, so that a value is never parsed as SQL.
+    /// Adds a condition whose subject has been rendered as `text`.
+    fn add_condition(
+        &self,
+        wait: &mut document::Wait,
+        condition: &Condition,
+        text: String,
+    ) -> Result<(), Error> {
+        let subject = match condition.kind {
+            ConditionKind::Exists if resembles_duration(&text) => {
+                return Err(Error::DurationAsLocation { text });
+            }
+            ConditionKind::Exists => Subject::Exists(text),
+            ConditionKind::Absent => Subject::Absent(text),
+            ConditionKind::Http => Subject::Http(text),
+            ConditionKind::Tcp => Subject::Tcp(text),
+            ConditionKind::Command => Subject::Command(text),
+            ConditionKind::Connection => Subject::Connection(text),
+            ConditionKind::New => {
+                wait.files = Some(text);
+                wait.attempt.known_files = hooks::known_files(self.state, self.run.job).to_vec();
+                return Ok(());
+            }
+            ConditionKind::Messages => {
+                let base64 = matches!(condition.settings.get("base64"), Some(Value::Bool(true)));
+                wait.queue = Some(document::Queue { location: text, base64 });
+                wait.attempt.checkpoint =
+                    hooks::poller_checkpoint(self.state, self.run.job).map(str::to_owned);
+                return Ok(());
+            }
+        };
+
+        let options = self.render_options(&condition.settings)?;
+        wait.conditions.push(document::Condition { subject, options });
+        Ok(())
+    }
+
+    /// Returns the files for an `sql` task. The text of a statement and the values of its variables stay
+    /// separate, so that a value is never parsed as SQL.
     pub(super) fn sql_files(&self, sql: &Sql) -> Result<Vec<LaunchFile>, Error> {
-        let mut spec = format_setting("connection", &sql.connection);
-        spec.push_str(&format_setting("transaction", &sql.transaction.to_string()));
-        spec.extend(self.rerun_setting());
-        for statement in &sql.statements {
-            spec.push_str(&format_setting("statement", ""));
-            for piece in statement.pieces() {
-                let name = if matches!(piece, Piece::Text(_)) { "text" } else { "value" };
-                spec.push_str(&format_setting(name, &self.render(&Template::from(piece.clone()))?));
+        let render = |piece: &Piece| {
+            let text = self.render(&Template::from(piece.clone()));
+            match piece {
+                Piece::Text(_) => text.map(document::Piece::Text),
+                Piece::Variable(_) => text.map(document::Piece::Value),
             }
+        };
+        let mut statements = Vec::new();
+        for statement in &sql.statements {
+            statements.push(statement.pieces().iter().map(render).collect::<Result<Vec<_>, Error>>()?);
         }
-        Ok(transfer_dir("sql", spec, std::iter::once(sql.connection.as_str())))
+
+        let document = Document::Sql(document::Sql {
+            connection: sql.connection.clone(),
+            statements,
+            transaction: sql.transaction,
+            attempt: SqlAttempt { rerun: self.reruns() },
+        });
+        self.transfer_dir(&document, std::iter::once(sql.connection.as_str()))
     }
 
-    /// Returns the input files for a remote job. Each setting gets its own file, because settings may contain
-    /// secrets. `key` names the job, `inherited` is present if an earlier attempt had that key, and `submitted` if
-    /// the job must not be submitted again.
+    /// Returns the files for a remote job. Each string with a secret gets its own file, because the node inserts
+    /// secrets without escaping them.
     pub(super) fn remote_files(&self, remote: &Remote) -> Result<Vec<LaunchFile>, Error> {
-        let (first, is_submitted) = self.remote_job_history();
+        let mut options = Tree::default();
+        let mut secret_files: Vec<LaunchFile> = Vec::new();
+        for (name, value) in remote.settings.iter() {
+            let syntax = Syntax::of_remote_setting(name);
+            let mut render = |template: &Template| -> Result<Value, Error> {
+                if !template.has_secret() {
+                    return self.render_as(template, syntax).map(Value::Text);
+                }
+                let path = format!("remote/{}", secret_files.len());
+                secret_files.push(file(&path, self.render_file(template, syntax)?));
+                Ok(RemoteText::Secret { file: path }.into())
+            };
+            options.merge(name, value.replace_texts(&mut render)?);
+        }
+
+        let (first, submitted) = self.remote_job_history();
         let key = format!("berth-{}-{}-{first}", self.run.id, u64::from(self.step.task(self.index)));
-        let mut files = vec![file("remote/key", FileSource::Text(key))];
-        let flag = |name| file(name, FileSource::Text("true".to_owned()));
-        files.extend((first != self.number).then(|| flag("remote/inherited")));
-        files.extend(is_submitted.then(|| flag("remote/submitted")));
-        for (name, value) in &remote.settings {
-            let source = self.render_file(value, Syntax::of_remote_setting(name))?;
-            files.push(file(&format!("remote/{name}"), source));
+        let attempt = RemoteAttempt { key, inherited: first != self.number, submitted };
+        let document = Document::Remote(document::Remote { options, attempt });
+
+        let mut files = self.transfer_dir(&document, std::iter::empty())?;
+        files.extend(secret_files);
+        Ok(files)
+    }
+
+    /// Renders options that must not contain secrets.
+    fn render_options(&self, options: &OptionTree) -> Result<Tree, Error> {
+        options.replace_texts(&mut |template: &Template| self.render(template).map(Value::Text))
+    }
+
+    /// Returns the contents of the `berth-transfer` directory: the document and one file per connection.
+    fn transfer_dir<'a>(
+        &self,
+        document: &Document,
+        connections: impl Iterator<Item = &'a str>,
+    ) -> Result<Vec<LaunchFile>, Error> {
+        // Rendering has charged for the strings, but not for their keys and escapes.
+        let json = document.to_json();
+        self.budget.reach_bytes(json.len())?;
+
+        let mut files = vec![file(Document::FILE, FileSource::Text(json))];
+        for name in connections {
+            let secret = Part::Secret(format!("{CONNECTION_PREFIX}{name}"));
+            files.push(file(&format!("{name}.connection"), FileSource::SecretText(vec![secret])));
         }
         Ok(files)
     }
@@ -160,15 +230,6 @@ impl LaunchContext<'_> {
 /// Returns true if an attempt has left nothing for a later one to resume.
 fn is_complete(attempt: &Attempt) -> bool {
     matches!(attempt.state, AttemptState::Ended { reason: EndReason::Succeeded | EndReason::Skipped(_), .. })
-}
-
-/// Returns the contents of the `berth-transfer` directory: the spec and one file per connection.
-fn transfer_dir<'a>(name: &str, spec: String, connections: impl Iterator<Item = &'a str>) -> Vec<LaunchFile> {
-    let connection = |name| {
-        let secret = Part::Secret(format!("{CONNECTION_PREFIX}{name}"));
-        file(&format!("{name}.connection"), FileSource::SecretText(vec![secret]))
-    };
-    std::iter::once(file(name, FileSource::Text(spec))).chain(connections.map(connection)).collect()
 }
 
 fn file(name: &str, source: FileSource) -> LaunchFile {

@@ -449,8 +449,7 @@ impl<'a> ItemScan<'a> {
 
 fn appends_rows(task: &TaskSpec) -> bool {
     let ProgramSpec::Transfer(transfer) = &task.program else { return false };
-    task.role == TaskRole::Main
-        && transfer.options.iter().any(|(name, value)| name == "rows" && value.to_string() == "append")
+    task.role == TaskRole::Main && transfer.appends_rows()
 }
 
 /// Returns the positions of the failed steps to retry. Retrying a tolerated failure reruns everything downstream of

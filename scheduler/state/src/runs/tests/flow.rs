@@ -436,7 +436,7 @@ fn repeated_item_does_not_reuse_the_receipt_of_its_success() {
     run.retry(None);
     run.finish(0, 1, OK, "");
     let files = run.launch(1, 1).files;
-    assert!(matches!(&files[0].source, FileSource::Text(text) if text.contains("rerun 1")), "{files:?}");
+    assert!(matches!(&files[0].source, FileSource::Text(text) if text.contains(r#""rerun":1"#)), "{files:?}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, RetryRun};
-use berth_types::fixtures::{test_job, test_node, test_task};
+use berth_types::fixtures::{test_job, test_node, test_options, test_task};
 use berth_types::id::{NodeHandle, RunHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{Count, ExecutorKind, ProgramSpec, TaskRole, TaskSpec, Transfer, Trigger};
@@ -133,9 +133,9 @@ fn partly_failed_setup_array_is_repeated_in_full() {
 #[test]
 fn retry_does_not_append_rows_again_unasked() {
     let mut pipeline = Pipeline::new(|tasks| {
-        let [from, to, append] = ["/in.csv", "pg://db/t", "append"].map(Template::literal);
-        tasks[3].program =
-            ProgramSpec::Transfer(Transfer { from, to, options: vec![("rows".into(), append)] });
+        let [from, to] = ["/in.csv", "pg://db/t"].map(Template::literal);
+        let options = test_options(r#"{"rows": {"mode": "append"}}"#);
+        tasks[3].program = ProgramSpec::Transfer(Transfer { from, to, options, only: None });
         tasks[3].trigger = Trigger::AllDone;
     });
     assert!(pipeline.drain("build0").contains(&"test0".to_owned()));

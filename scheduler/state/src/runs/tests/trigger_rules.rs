@@ -71,7 +71,7 @@ fn failure_handler_runs_only_after_failure() {
 fn wait_timeout_skips_downstream_if_configured() {
     let wait = |skips| {
         let subject = Template::literal("/in/_SUCCESS");
-        let condition = Condition { kind: ConditionKind::Exists, subject, settings: Vec::new() };
+        let condition = Condition { kind: ConditionKind::Exists, subject, settings: Default::default() };
         let every = Millis(1000);
         let timeout = Some(Millis(5000));
         let program = ProgramSpec::Wait(Wait {

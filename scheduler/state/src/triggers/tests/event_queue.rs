@@ -1,5 +1,6 @@
 //! Tests of external events and their queues.
 
+use berth_types::assignment::document::{Document, Wait};
 use berth_types::assignment::{FileSource, Intent};
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Command, Emit, PauseRequest};
@@ -133,7 +134,7 @@ fn input_uri_selects_run_window() {
 
 /// Returns a cluster that runs `spec`, and a function that finishes a run of its poller with a report and returns the
 /// conditions that the run was given.
-fn polling(spec: JobSpec) -> (Cluster, impl Fn(&mut Cluster, &str) -> String) {
+fn polling(spec: JobSpec) -> (Cluster, impl Fn(&mut Cluster, &str) -> Wait) {
     let mut cluster = Cluster::new();
     let mut node = test_node("n");
     node.facts.capacity.insert("memory".into(), 1 << 30);
@@ -153,7 +154,8 @@ fn polling(spec: JobSpec) -> (Cluster, impl Fn(&mut Cluster, &str) -> String) {
         };
         let FileSource::Text(spec_file) = launch.files[0].source.clone() else { panic!() };
         cluster.end_with_output(attempt, EndReason::Succeeded, report);
-        spec_file
+        let Ok(Document::Wait(wait)) = Document::from_json(&spec_file) else { panic!("{spec_file}") };
+        wait
     };
     (cluster, poll)
 }
@@ -163,12 +165,14 @@ fn queue_poller_accepts_messages_once_and_only_with_their_checkpoint() {
     let queue = Queue { location: Template::literal("azqueue://acme/orders"), base64: false };
     let (mut cluster, poll) = polling(unlimited(|events| events.queue = Some(queue)));
     let first = poll(&mut cluster, "message=1 a\nmessage=2 b\ncheckpoint=one\n");
-    assert_eq!(first, "every 1000\nmessages azqueue://acme/orders\n");
+    assert_eq!((first.every, first.attempt.checkpoint), (Some(1000), None));
+    assert_eq!(first.queue.unwrap().location, "azqueue://acme/orders");
+    let checkpoint = |wait: Wait| wait.attempt.checkpoint.unwrap();
     cluster.restore();
-    assert!(poll(&mut cluster, "message=2 b\nmessage=3 c\ncheckpoint=two\n").ends_with("checkpoint one\n"));
+    assert_eq!(checkpoint(poll(&mut cluster, "message=2 b\nmessage=3 c\ncheckpoint=two\n")), "one");
     cluster.state.limits.trigger_events = 1;
-    assert!(poll(&mut cluster, "message=4 d\nmessage=5 e\ncheckpoint=full\n").ends_with("checkpoint two\n"));
-    assert!(poll(&mut cluster, "message=4 d\ncheckpoint=three\n").ends_with("checkpoint two\n"));
+    assert_eq!(checkpoint(poll(&mut cluster, "message=4 d\nmessage=5 e\ncheckpoint=full\n")), "two");
+    assert_eq!(checkpoint(poll(&mut cluster, "message=4 d\ncheckpoint=three\n")), "two");
     assert_eq!(cluster.batches(), ["a b", "c", "d"]);
 
     let tenant = cluster.state.tenant_named("default").unwrap();
@@ -188,11 +192,10 @@ fn queue_poller_accepts_messages_once_and_only_with_their_checkpoint() {
 fn file_poller_follows_job_lifecycle_and_deduplicates_files() {
     let (mut cluster, list) = polling(unlimited(|events| events.files = Some(Template::literal("/in/"))));
     list(&mut cluster, "file=a /in/1\nfile=b /in/2\n");
-    assert_eq!(
-        list(&mut cluster, "file=b /in/2\nfile=c /in/3\ngone=a\n"),
-        "every 1000\nnew /in/\nknown a b\n"
-    );
-    assert!(list(&mut cluster, "file=a /in/1\n").ends_with("known b c\n"));
+    let second = list(&mut cluster, "file=b /in/2\nfile=c /in/3\ngone=a\n");
+    assert_eq!(second.files.as_deref(), Some("/in/"));
+    assert_eq!(second.attempt.known_files, [0xa, 0xb]);
+    assert_eq!(list(&mut cluster, "file=a /in/1\n").attempt.known_files, [0xb, 0xc]);
     assert_eq!(cluster.batches(), ["/in/1 /in/2", "/in/3", "/in/1"]);
 
     assert!(matches!(

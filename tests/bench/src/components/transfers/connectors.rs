@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use super::stores::{ROUNDS, Server, path_from_env};
-use super::{median, timed};
+use super::{median, timed, write_spec};
 use crate::baseline::Baseline;
 use crate::report::row::Row;
 use crate::report::{Report, Size};
@@ -58,7 +58,7 @@ pub(super) fn run(report: &mut Report, home: &Path, size: Size) -> Result<()> {
     fs::write(spec_dir.join("docs.connection"), connection)?;
     let transfer = std::env::current_exe()?.with_file_name("berth-transfer");
     for [name, peer, from, to] in CASES {
-        fs::write(spec_dir.join("order"), format!("from {from}\nto {to}\n"))?;
+        write_spec(&spec_dir, from, to)?;
         let mut ours = Vec::new();
         let mut theirs = Vec::new();
         for _ in 0..ROUNDS {

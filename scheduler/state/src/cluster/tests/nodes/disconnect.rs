@@ -96,7 +96,7 @@ fn replace_reschedules_on_lease_expiry_and_keep_running_on_death() {
 fn a_task_that_is_replaced_by_default_waits_for_the_grace_period() {
     for (silent, grace) in [(1, 40 * SECOND), (2, 300 * SECOND)] {
         let subject = Template::literal("/in/_SUCCESS");
-        let condition = Condition { kind: ConditionKind::Exists, subject, settings: Vec::new() };
+        let condition = Condition { kind: ConditionKind::Exists, subject, settings: Default::default() };
         let wait = TaskSpec { program: ProgramSpec::Wait(Wait::until(vec![condition])), ..with(None) };
         let mut cluster = Cluster::new();
         let nodes = [cluster.node("n1"), cluster.node("n2")];
