@@ -6,6 +6,7 @@ use std::process::{Command, ExitStatus, Stdio};
 
 use berth_durable::write_private_file;
 use berth_transfer_spec::Store;
+use berth_transfer_spec::azure::SasUrl;
 use berth_transfer_spec::document::{Document, Mode, Transfer};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -72,7 +73,7 @@ pub(crate) fn transfer_command(dir: &TempDir) -> Result<Command, Failure> {
 pub(crate) fn list(location: &str, mode: Mode) -> Result<Vec<Value>, Failure> {
     // A missing program is reported first, because creating a missing connection would not help.
     require()?;
-    let mut transfer = Transfer::new(location, "");
+    let mut transfer = Transfer::new(&resolve_location(location), "");
     transfer.attempt.mode = mode;
     let dir = create_spec_dir(transfer, &[location])?;
     let output = transfer_command(&dir)?.env_remove("BERTH_SOCK").stderr(Stdio::inherit()).output()?;
@@ -89,11 +90,23 @@ pub(crate) fn local_dir() -> Result<PathBuf, Failure> {
     Ok(contexts::path().ok_or_else(no_home)?.with_file_name("connections"))
 }
 
+/// Returns a location as it appears in the transfer spec, where a SAS URL refers to a connection of its own.
+pub(crate) fn resolve_location(location: &str) -> String {
+    SasUrl::parse(location).map_or_else(|| location.to_owned(), |url| url.location())
+}
+
 /// Symlinks the local connections that `locations` refer to into `dir`. They are linked instead of copied, so
-/// that a killed transfer leaves no credentials behind.
+/// that a killed transfer leaves no stored credentials behind. The connection of a SAS URL exists only in `dir`.
 fn link_connections(locations: &[&str], dir: &Path) -> Result<(), Failure> {
-    let mut connections = locations.iter().copied().filter_map(connection_of);
-    connections.try_for_each(|(scheme, name)| link_connection(name, Some(scheme), dir))
+    for location in locations {
+        if let Some(url) = SasUrl::parse(location) {
+            let text = url.connection_text().map_err(|error| Failure::usage(error.message))?;
+            write_private_file(&dir.join(format!("{}.connection", url.connection_name())), text.as_bytes())?;
+        } else if let Some((scheme, name)) = connection_of(location) {
+            link_connection(name, Some(scheme), dir)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the scheme and the connection name of a location, if it has a connection.

@@ -3,6 +3,7 @@
 mod render;
 pub(crate) mod wording;
 
+use berth_transfer_spec::azure;
 use berth_types::name::pluralize;
 use serde::Serialize;
 
@@ -137,6 +138,11 @@ impl Report {
             diagnostics.sort_by_key(|diagnostic| diagnostic.span);
         }
         propagate_masks(&mut diagnostics);
+        for Diagnostic { message, why, help, .. } in &mut diagnostics {
+            for text in why.iter_mut().chain(help).chain([message]) {
+                *text = azure::redact(text);
+            }
+        }
         Report { source, diagnostics, unlisted }
     }
 

@@ -207,3 +207,26 @@ fn overlap_that_discards_missed_times_warns() {
         assert!(warnings.iter().all(|warning| warning.message.contains("missed times")), "{warnings:?}");
     }
 }
+
+#[test]
+fn azure_locations_get_their_equivalent_and_show_no_secret() {
+    for (location, equivalent) in [
+        ("https://a.blob.core.windows.net/raw/?sig=SECRET&sv=1", "`az://a/raw/`"),
+        ("AccountKey=SECRET;AccountName=a", "`az://a/CONTAINER/PATH`"),
+        ("abfss://raw@a.dfs.core.windows.net/x/", "`az://a/raw/x/`"),
+    ] {
+        for program in [
+            format!("transfer: {{ from: '{location}', to: /out/ }}"),
+            format!("transfer: {{ from: /in/, to: '{location}' }}"),
+            format!("wait: {{ exists: '{location}' }}"),
+        ] {
+            let spec =
+                format!("apiVersion: berth/v1\nkind: Job\nname: j\ntasks:\n  - name: t\n    {program}\n");
+            let report = parse(spec.as_bytes(), "job.yaml").map(|parsed| parsed.job).unwrap_err();
+
+            let shown = format!("{} {}", report.render(false), report.to_json());
+            assert!(shown.contains("`berth connection set a --account a`"), "{shown}");
+            assert!(shown.contains(equivalent) && !shown.contains("SECRET"), "{shown}");
+        }
+    }
+}

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
-use crate::{Error, Store};
+use crate::{Error, Store, azure};
 
 /// A connection's settings by name, including `kind`. An empty value counts as unset.
 pub type Settings = BTreeMap<String, String>;
@@ -24,11 +24,16 @@ pub fn parse(text: &str) -> (Settings, &str) {
     (settings.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect(), secret)
 }
 
-/// Returns the text of a connection, the inverse of [`parse`] and [`split_secret`].
+/// Returns the text of a connection, the inverse of [`parse`] and [`split_secret`]. For Azure, the secret may
+/// be a connection string or a SAS URL.
 ///
 /// # Errors
 /// Returns an error if [`check`] fails, or if the credentials do not match the settings.
 pub fn to_text(settings: &Settings, secret: &str, client_key: &str) -> Result<String, Error> {
+    let mut settings = settings.clone();
+    let secret = azure::expand_secret(&mut settings, secret)?;
+    let settings = &settings;
+
     check(get(settings, "kind").unwrap_or_default(), settings)?;
     for Setting { name, .. } in SETTINGS.iter().filter(|setting| setting.is_pem_file) {
         let Some(value) = get(settings, name) else { continue };
@@ -453,6 +458,8 @@ fn check_provider(store: Store, settings: &Settings) -> Result<Auth, Error> {
     for (name, value) in settings.iter().filter(|(_, value)| !value.is_empty()) {
         let problem = if value.contains(char::is_control) {
             format!("`{name}` must be a single line")
+        } else if matches!(name.as_str(), "account" | "endpoint") && azure::redact(value) != *value {
+            format!("`{name}` must not contain credentials; omit it, and enter its value as the secret")
         } else if provider.accepts(store, name) {
             continue;
         } else if SETTINGS.iter().any(|setting| setting.name == name) {

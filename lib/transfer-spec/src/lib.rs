@@ -3,6 +3,7 @@
 //! `berth job validate`, the API and `berth-transfer` all call [`rules::check`], so a transfer that cannot
 //! work is rejected with the same message wherever it is first seen. This crate does no I/O.
 
+pub mod azure;
 pub mod cast;
 pub mod compression;
 pub mod connection;

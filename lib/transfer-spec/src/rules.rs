@@ -3,7 +3,7 @@
 use crate::csv::Csv;
 use crate::options::{Archive, Limits, Mode, NewColumns, Options, RowsMode, ServerSide, Verify};
 use crate::plan::Plan;
-use crate::{Error, Store, parquet};
+use crate::{Error, Store, azure, parquet};
 
 /// A transfer, as far as the rules are concerned.
 struct Transfer<'a> {
@@ -254,6 +254,16 @@ pub fn resolve(from: &str, to: &str, options: &Options) -> Result<Plan, Error> {
 /// The locations may contain unrendered templates.
 pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
     let store = |side: &str, location: &str| {
+        // A SAS URL that comes from a parameter or an output is downloaded like any other URL.
+        if Store::of(location) != Some(Store::Http)
+            && let Some(error) = azure::location_error(location)
+        {
+            return Err(Error::new(
+                side,
+                format!("`{side}` {error}; `berth cp` needs a connection with `--local`"),
+            ));
+        }
+
         let scheme = location.split("://").next().unwrap_or_default();
         Store::of(location).ok_or_else(|| Error::new(side, format!("unknown store `{scheme}://`")))
     };

@@ -43,8 +43,8 @@ pub(crate) enum Connection {
     /// Create a connection, or update only the given settings; prompts for the key or password, or reads it
     /// from stdin
     #[command(
-        after_help = "For Azure, you can enter a shared access signature (SAS, containing `sig=`) instead of the \
-         account key."
+        after_help = "For Azure, enter a connection string or a SAS URL. With --account, you can also enter the \
+         account key or a SAS token."
     )]
     Set {
         #[arg(value_parser = parse_name)]

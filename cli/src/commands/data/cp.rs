@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::progress::live_display::Bar;
 use crate::session::Session;
-use crate::transfer_program::{create_spec_dir, map_exit_status, transfer_command};
+use crate::transfer_program::{create_spec_dir, map_exit_status, resolve_location, transfer_command};
 
 use flags::Settings;
 
@@ -31,7 +31,7 @@ const MESSAGE_MAX: usize = 8 << 10;
 #[command(
     group = ArgGroup::new("masking").arg("mask").requires("mask_key_file"),
     after_help = "To resume an interrupted transfer, run the same command again. Configure access to a store \
-     with `berth connection set lake --local`."
+     with `berth connection set lake --local`, or give an Azure SAS URL in quotes."
 )]
 pub(crate) struct Cp {
     /// Source path or URI (e.g. az://CONNECTION/CONTAINER/PATH); a trailing slash copies a directory
@@ -60,7 +60,8 @@ impl Cp {
             options.merge("rows", tree::Value::entry("mask_key", name));
         }
 
-        let mut transfer = Transfer { options, ..Transfer::new(&self.from, &self.to) };
+        let mut transfer =
+            Transfer { options, ..Transfer::new(&resolve_location(&self.from), &resolve_location(&self.to)) };
         if self.dry_run {
             transfer.attempt.mode = Mode::Plan;
         } else if self.verify {

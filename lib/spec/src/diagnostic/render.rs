@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use berth_transfer_spec::azure;
 use unicode_segmentation::UnicodeSegmentation;
 use unicode_width::UnicodeWidthStr;
 
@@ -106,6 +107,7 @@ impl Diagnostic {
         let skipped = start.saturating_sub(EXCERPT_CHARACTERS_MAX);
         let rest = skip_characters(line, skipped);
         let window = &rest[..rest.len() - skip_characters(rest, 2 * EXCERPT_CHARACTERS_MAX).len()];
+        let window = &azure::redact(window);
         let mut next = skipped;
         let clusters: Vec<_> = window
             .graphemes(true)

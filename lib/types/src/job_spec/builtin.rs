@@ -217,6 +217,10 @@ impl Transfer {
     /// Returns an error message if the location is invalid.
     pub fn location_error(location: &Template) -> Option<String> {
         let text = location.to_string();
+        if let Some(error) = berth_transfer_spec::azure::location_error(&text) {
+            return Some(error);
+        }
+
         let hint = "use a local path, az://CONNECTION/CONTAINER/PATH, s3://CONNECTION/BUCKET/PATH, gs://CONNECTION/BUCKET/PATH, sftp://CONNECTION/PATH, hdfs://CONNECTION/PATH, pg://CONNECTION/SCHEMA.TABLE, mysql://CONNECTION/TABLE, mssql://CONNECTION/SCHEMA.TABLE, oracle://CONNECTION/SCHEMA.TABLE, aztable://CONNECTION/TABLE, es://CONNECTION/INDEX, solr://CONNECTION/COLLECTION, mongodb://CONNECTION/COLLECTION, cassandra://CONNECTION/TABLE, kafka://CONNECTION/TOPIC, connector://CONNECTION/TABLE, https://... or pipe:COMMAND";
         match store(location) {
             _ if text.is_empty() || text == COMMAND => Some(format!("is empty: {hint}")),

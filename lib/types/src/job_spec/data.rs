@@ -3,6 +3,8 @@
 use std::convert::Infallible;
 use std::fmt;
 
+use berth_transfer_spec::azure;
+
 use super::builtin::connection_of;
 use super::{
     Condition, ConditionKind, JobSpec, Metadata, OptionTree, OptionValue, Overlap, Param, ParamKind, Pattern,
@@ -305,6 +307,10 @@ impl Queue {
         let is_name = |max, is_allowed: fn(char) -> bool| {
             (1..=max).contains(&name.len()) && name.chars().all(is_allowed)
         };
+        if let Some(error) = azure::location_error(&text) {
+            return Some(format!("the queue {error}"));
+        }
+
         let error = match scheme {
             "azqueue" if !is_name(QUEUE_NAME_MAX, |c| matches!(c, 'a'..='z' | '0'..='9' | '-')) => {
                 format!("needs a queue name of up to {QUEUE_NAME_MAX} lowercase letters, digits and dashes")
@@ -376,6 +382,10 @@ impl JobSpec {
         }
         let Some(files) = &events.files else { return events.queue.as_ref()?.validation_error() };
         let text = files.to_string();
+        if let Some(error) = azure::location_error(&text) {
+            return Some(format!("the location {error}"));
+        }
+
         let is_supported = ["/", "file://", "az://", "s3://", "sftp://", "hdfs://"]
             .iter()
             .any(|start| text.starts_with(start));

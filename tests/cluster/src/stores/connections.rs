@@ -122,6 +122,36 @@ tasks:
 }
 
 #[test]
+fn cp_works_with_a_sas_url_and_a_connection_string() {
+    with_cluster(0, async |cluster| {
+        let Some(azurite) = StoreServer::azurite(cluster.path()).await? else { return Ok(()) };
+        let endpoint = format!("http://{}/{ACCOUNT}", azurite.address);
+        let signed = format!("{ACCOUNT}\nrwlc\nb\nsco\n\n2099-01-01\n\n\n2021-08-06\n\n");
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &BASE64.decode(KEY)?);
+        let signature = BASE64.encode(hmac::sign(&key, signed.as_bytes())).replace('+', "%2B");
+        let url = format!("{endpoint}/raw?sv=2021-08-06&ss=b&srt=sco&sp=rwlc&se=2099-01-01&sig={signature}");
+
+        let secret = cluster.path().join("secret");
+        fs::write(&secret, format!("AccountName={ACCOUNT};AccountKey={KEY};BlobEndpoint={endpoint};"))?;
+        fs::write(cluster.directory("in")?.join("a"), "content")?;
+        let berth = |arguments: &[&str]| -> Result<()> {
+            let mut command = cluster.command();
+            command.args(arguments).env("HOME", cluster.path()).env("BERTH_LOG_FILTER", "trace");
+            let output = command.stdin(fs::File::open(&secret)?).output()?;
+            let log = String::from_utf8_lossy(&output.stderr);
+            ensure!(!log.contains(&signature) && !log.contains(KEY), "{log}");
+            check_output(&output, 0, &[])
+        };
+
+        berth(&["cp", "in/", &url])?;
+        berth(&["connection", "set", "lake", "--local"])?;
+        berth(&["cp", "az://lake/raw/", "out/"])?;
+        ensure!(fs::read(cluster.path().join("out/a"))? == b"content");
+        Ok(())
+    });
+}
+
+#[test]
 fn queue_triggers_one_event_per_message_despite_agent_crashes() {
     with_cluster(0, async |cluster| {
         let Some(azurite) = StoreServer::azurite_queues(cluster.path()).await? else { return Ok(()) };

@@ -232,7 +232,12 @@ fn hostile_upload_manifests_are_safe() {
 
 #[test]
 fn hostile_connections_are_safe() {
-    check_parser(&["kind=pg\naccount=ann\nendpoint=db:5432/crm\n\nsecret"], |text| {
+    let valid = [
+        "kind=pg\naccount=ann\nendpoint=db:5432/crm\n\nsecret",
+        "kind=az\n\nAccountName=a;AccountKey=QQ==;BlobEndpoint=http://localhost:1/a",
+        "kind=az\n\nhttps://a.blob.core.windows.net/raw?sv=1&sig=x",
+    ];
+    check_parser(&valid, |text| {
         for field in ["url", "password", "ca"] {
             black_box(fields::value(text, field).is_ok());
         }

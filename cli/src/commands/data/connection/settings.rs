@@ -5,6 +5,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use berth_transfer_spec::azure;
 use berth_transfer_spec::connection::{self, SETTINGS, Setting, Settings};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
@@ -68,15 +69,23 @@ impl SettingFlags {
 /// Returns the stored form of a connection, after reading its secret from the terminal or stdin.
 pub(super) fn connection_text(settings: &Settings, client_key: Option<&Path>) -> Result<String, Failure> {
     let client_key = client_key.map(read_file).transpose()?.unwrap_or_default();
-    let to_text = |secret: &str| {
-        connection::to_text(settings, secret, &client_key).map_err(|error| Failure::usage(error.message))
-    };
+    let to_text = |secret: &str| connection::to_text(settings, secret, &client_key);
+    let is_azure_key = azure::secret_may_name_account(settings);
+    let awaits_account = is_azure_key && !settings.contains_key("account");
+
     // Report invalid settings before prompting.
-    let without_secret = to_text("")?;
-    match connection::secret_prompt(settings) {
-        Some(prompt) => to_text(&read_secret(&format!("{prompt}: "))?),
-        None => Ok(without_secret),
+    if let Err(error) = to_text("")
+        && !(awaits_account && error.option == "account")
+    {
+        return Err(Failure::usage(error.message));
     }
+
+    let secret = match connection::secret_prompt(settings) {
+        Some(_) if is_azure_key => read_secret("connection string, SAS or account key: ")?,
+        Some(prompt) => read_secret(&format!("{prompt}: "))?,
+        None => String::new(),
+    };
+    to_text(&secret).map_err(|error| Failure::usage(error.message))
 }
 
 fn read_file(path: &Path) -> Result<String, Failure> {
