@@ -1,7 +1,6 @@
 //! Access to a store: its TLS settings, and the authorization of each HTTP request.
 //!
-//! Signatures (AWS Signature Version 4, Azure Shared Key) and token providers come from `object_store`. Only
-//! Shared Key Lite, which Azure Table Storage requires and that library lacks, is computed here.
+//! AWS Signature Version 4 and the token providers come from `object_store`. Only Azure's Shared Key is computed here.
 //!
 //! A store builds unsigned requests and sends them through `http::Service::with_access`, which
 //! authorizes every attempt with a current credential.
@@ -11,24 +10,21 @@ mod credential;
 mod providers;
 mod renewal;
 pub mod sdks;
+mod shared_key;
 pub(crate) mod tls;
 mod token_client;
 
 use std::sync::Arc;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use berth_transfer_spec::Store;
 use berth_transfer_spec::connection::{self, Auth};
 use http::header::{AUTHORIZATION, CONTENT_LENGTH};
 use http::{HeaderValue, Request};
 use object_store::aws::AwsAuthorizer;
-use object_store::azure::AzureAuthorizer;
 use object_store::client::{HttpRequest, HttpRequestBody};
 use object_store::signer::Url;
-use ring::hmac;
 
-use crate::error::{Error, Kind};
+use crate::error::{Error, Kind, Origin};
 use crate::spec::Connection;
 pub(crate) use credential::Credential;
 use renewal::Renewing;
@@ -89,8 +85,19 @@ impl Access {
     pub(crate) fn credential(&self) -> Result<Arc<Credential>, Error> {
         match &self.credentials {
             Credentials::Fixed(credential) => Ok(credential.clone()),
-            Credentials::Renewing(renewing) => renewing.current(),
+            Credentials::Renewing(renewing) => renewing.current().map_err(|error| {
+                if error.kind == Kind::Unavailable { error } else { error.with_origin(Origin::Account) }
+            }),
         }
+    }
+
+    /// If the credential is a SAS that has expired, says when, and what to do.
+    pub(crate) fn explain_expiry(&self) -> Option<String> {
+        let Credentials::Fixed(credential) = &self.credentials else { return None };
+        let text = credential.sas_field("se")?;
+        // The expiry may be just a date.
+        let expiry: jiff::Timestamp = text.parse().or_else(|_| format!("{text}T00:00Z").parse()).ok()?;
+        (expiry <= jiff::Timestamp::now()).then(|| format!("the SAS expired at {expiry}; use a new one"))
     }
 
     /// Adds the current credential, or a signature made with it, to a complete request.
@@ -110,32 +117,13 @@ impl Access {
                 *request.uri_mut() = url.parse().map_err(|_| cannot_sign("the SAS token is malformed"))?;
                 Ok(())
             }
-            Credential::AzureKey { hmac, .. } if self.store == Store::AzureTable => {
-                self.sign_table_request(request, hmac)
-            }
-            Credential::AzureKey { shared_key, .. } => {
-                // The library panics on such a header.
-                if let Some((name, _)) = request.headers().iter().find(|(_, value)| value.to_str().is_err()) {
-                    return Err(cannot_sign(format!("Azure accepts only ASCII in the header {name}")));
-                }
-                sign(request, |head| AzureAuthorizer::new(shared_key, &self.account).try_authorize(head))
-            }
+            Credential::AzureKey { hmac, .. } => shared_key::sign(request, self.store, &self.account, hmac),
             Credential::Aws(credential) => {
                 // A payload needs no signature, because it carries its own checksum.
                 let authorizer = AwsAuthorizer::new(credential, "s3", &self.region).with_sign_payload(false);
                 sign(request, |head| authorizer.try_authorize(head, None))
             }
         }
-    }
-
-    /// Signs with Shared Key Lite for the Table service.
-    fn sign_table_request(&self, request: &mut Request<&[u8]>, key: &hmac::Key) -> Result<(), Error> {
-        let now = http_date();
-        let account = &self.account;
-        let text = format!("{now}\n/{account}{}", request.uri().path());
-        let signature = BASE64.encode(hmac::sign(key, text.as_bytes()));
-        set_header(request, "x-ms-date", &now)?;
-        set_header(request, AUTHORIZATION.as_str(), &format!("SharedKeyLite {account}:{signature}"))
     }
 }
 
@@ -157,7 +145,7 @@ fn is_task() -> bool {
     std::env::var_os("BERTH_TASK").is_some()
 }
 
-/// Lets one of the library's authorizers add its headers. It sees the request without the body, which would
+/// Lets the library's authorizer add its headers. It sees the request without the body, which would
 /// have to be copied.
 fn sign(
     request: &mut Request<&[u8]>,

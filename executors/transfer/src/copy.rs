@@ -17,7 +17,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 
-use crate::error::{Error, Kind, Rejections};
+use crate::error::{Error, Kind, Origin, Rejections};
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
@@ -29,6 +29,7 @@ use crate::store::{Entry, Source};
 use crate::task::RateLimiter;
 use crate::task::progress::Counts;
 use compare::{Confirmed, Findings};
+use failures::Operation;
 pub use plan::Plan;
 use queue::{Tally, WorkQueue};
 use shard::OtherShards;
@@ -194,7 +195,9 @@ impl<'a> Transfer<'a> {
         let mut passes = 0;
         let mut is_first = true;
         loop {
-            let (mut found, tally) = self.run_pass(std::mem::take(&mut is_first), None)?;
+            let (mut found, tally) = self
+                .run_pass(std::mem::take(&mut is_first), None)
+                .map_err(|error| self.with_progress(error))?;
             summary.copied += tally.copied;
             (summary.files, summary.bytes) = (found.files, found.bytes);
             if tally.pending_parts > 0 && self.options.shard.is_some_and(|share| share.index == 0) {
@@ -221,8 +224,9 @@ impl<'a> Transfer<'a> {
                 // Count each file at most once, even if it was copied again after a change or was shared with
                 // other shards.
                 summary.copied = summary.copied.min(summary.files);
-                summary.deleted += self.mirror(&mut found)?;
+                let deleted = self.mirror(&mut found);
                 self.finish(found)?;
+                summary.deleted += deleted?;
                 return Ok(summary);
             } else if is_last {
                 let error = unsettled_error(&tally.unsettled, found.is_write_only);
@@ -260,8 +264,19 @@ impl<'a> Transfer<'a> {
         sink.sync()
     }
 
+    /// Adds how far the transfer had come when it lost access to a store.
+    fn with_progress(&self, error: Error) -> Error {
+        let present = self.counts.skipped_files.load(Relaxed);
+        let copied = self.counts.done_files.load(Relaxed).saturating_sub(present);
+        if error.origin != Origin::Account || copied == 0 {
+            return error;
+        }
+
+        Error { message: format!("stopped after copying {copied} of the files: {error}"), ..error }
+    }
+
     fn failure(&self, tally: &Tally) -> Error {
-        let mut error = tally.failures.to_error(self.counts.done_files.load(Relaxed) > 0);
+        let mut error = tally.failures.to_error(Operation::Copy, self.counts.done_files.load(Relaxed) > 0);
         if self.options.mirror.is_some() {
             error.message.push_str("\nmirroring was not completed because of this");
         }

@@ -83,6 +83,8 @@ pub enum Origin {
     Http {
         status: u16,
     },
+    /// A service refuses every request, whichever object it is for, as with expired credentials.
+    Account,
     /// The file system of this host.
     FileSystem,
     Other,

@@ -1,5 +1,7 @@
 //! HTTP client for stores. Transient failures are retried with backoff, honoring `Retry-After`.
 
+mod error_codes;
+mod error_response;
 pub(crate) mod limiter;
 pub(crate) mod one_shot;
 pub(crate) mod pager;
@@ -15,9 +17,12 @@ use ureq::{Agent, Body, ResponseExt as _};
 use crate::access::Access;
 use crate::access::tls::{self, Tls};
 use crate::error::{Error, Kind, Origin};
-use crate::http::limiter::AdaptiveLimiter;
+use crate::http::limiter::{AdaptiveLimiter, Backoff};
 use crate::spec::Connection;
 use crate::spec::options::Options;
+use crate::task::shutdown;
+pub(crate) use error_codes::Class;
+pub(crate) use error_response::ErrorResponse;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for the response headers and for each read.
@@ -65,6 +70,11 @@ impl Response {
     pub(crate) fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }
+
+    /// Returns `true` if the request has failed, but may succeed later.
+    fn is_transient(&self) -> bool {
+        ErrorResponse::of(self).class == Class::Transient
+    }
 }
 
 impl Service {
@@ -107,12 +117,12 @@ impl Service {
     /// # Errors
     /// Returns an error if the service was unavailable for too long, or shutdown was requested.
     pub(crate) fn request<'a>(&self, build: impl Fn() -> PreparedRequest<'a>) -> Result<Response, Error> {
-        self.send(build, is_transient, |_| None)
+        self.send(build, Response::is_transient, |_| None)
     }
 
     /// Like [`Service::request`], but returns an internal server error at once, for a caller that has another way.
     pub(crate) fn try_request<'a>(&self, build: impl Fn() -> PreparedRequest<'a>) -> Result<Response, Error> {
-        self.send(build, |status| status != 500 && is_transient(status), |_| None)
+        self.send(build, |response| response.status != 500 && response.is_transient(), |_| None)
     }
 
     /// Like [`Service::request`], but fills `buffer` from the body of a successful response.
@@ -121,7 +131,7 @@ impl Service {
         build: impl Fn() -> PreparedRequest<'a>,
         buffer: &mut [u8],
     ) -> Result<Response, Error> {
-        self.send(build, is_transient, |body| Some(body.as_reader().read_exact(buffer)))
+        self.send(build, Response::is_transient, |body| Some(body.as_reader().read_exact(buffer)))
     }
 
     /// Like [`Service::request`], but leaves the body of a successful response for the caller to read.
@@ -130,7 +140,7 @@ impl Service {
         build: impl Fn() -> PreparedRequest<'a>,
     ) -> Result<(Response, Body), Error> {
         let mut unread = Body::builder().data([]);
-        let response = self.send(build, is_transient, |body| {
+        let response = self.send(build, Response::is_transient, |body| {
             std::mem::swap(body, &mut unread);
             Some(Ok(()))
         })?;
@@ -140,17 +150,17 @@ impl Service {
     fn send<'a>(
         &self,
         build: impl Fn() -> PreparedRequest<'a>,
-        should_retry: fn(u16) -> bool,
+        should_retry: fn(&Response) -> bool,
         mut read_body: impl FnMut(&mut Body) -> Option<io::Result<()>>,
     ) -> Result<Response, Error> {
         self.retry_with_pause(|retry_after| {
             let response = self.try_once(build(), &mut read_body)?;
-            if !should_retry(response.status) {
+            if !should_retry(&response) {
                 return Ok(response);
             }
             let seconds = response.header("retry-after").and_then(|text| text.trim().parse().ok());
             *retry_after = seconds.map(Duration::from_secs);
-            let message = format!("{} returned HTTP {}", self.name, response.status);
+            let message = format!("{} returned {}", self.name, ErrorResponse::of(&response));
             Err(Error::new(Kind::Unavailable, message).with_origin(Origin::Http { status: response.status }))
         })
     }
@@ -165,6 +175,7 @@ impl Service {
         &self,
         mut attempt: impl FnMut(&mut Option<Duration>) -> Result<T, Error>,
     ) -> Result<T, Error> {
+        let mut backoff = Backoff::default();
         loop {
             let permit = self.limiter.acquire()?;
             let mut retry_after = None;
@@ -172,9 +183,8 @@ impl Service {
             drop(permit);
             match result {
                 Err(Error { kind: Kind::Unavailable, origin, message }) => {
-                    self.limiter
-                        .record_failure(retry_after, &message)
-                        .map_err(|error| error.with_origin(origin))?;
+                    let pause = self.limiter.record_failure(&mut backoff, retry_after, &message);
+                    shutdown::sleep(pause.map_err(|error| error.with_origin(origin))?)?;
                 }
                 result => {
                     self.limiter.record_success();
@@ -208,12 +218,27 @@ impl Service {
         Ok(request)
     }
 
+    /// Converts an unexpected response to an error. `operation` completes the phrase "cannot ... NAME".
+    pub(crate) fn response_error(&self, operation: &str, name: &str, response: &Response) -> Error {
+        let mut failure = ErrorResponse::of(response);
+        // Azure has no code for an expired SAS.
+        if response.status == 403
+            && let Some(remedy) = self.access.as_ref().and_then(Access::explain_expiry)
+        {
+            failure.class = Class::Account(Kind::AccessDenied);
+            failure.remedy = remedy;
+        }
+        failure.to_error(operation, name)
+    }
+
     /// Explains why there was no response. The kind is [`Kind::Unavailable`] if a retry can help.
     fn transport_error(&self, error: &ureq::Error) -> Error {
         let is_permanent = matches!(error, ureq::Error::TooManyRedirects | ureq::Error::RedirectFailed);
         let kind = if is_permanent { Kind::Invalid } else { Kind::Unavailable };
-        tls::http_error(&self.name, error)
-            .unwrap_or_else(|| Error::new(kind, format!("cannot reach {}: {error}", self.name)))
+        match tls::http_error(&self.name, error) {
+            Some(error) => error.with_origin(Origin::Account),
+            None => Error::new(kind, format!("cannot reach {}: {error}", self.name)),
+        }
     }
 
     fn exchange(
@@ -273,20 +298,9 @@ fn agent(concurrency: usize, tls: Option<&Tls>) -> Agent {
     config.build().into()
 }
 
-/// Converts an unexpected HTTP status to an error. `operation` completes the phrase "cannot ... SERVICE".
-pub(crate) fn status_error(service: &str, operation: &str, response: &Response, code: &str) -> Error {
-    let kind = match response.status {
-        401 | 403 => Kind::AccessDenied,
-        404 => Kind::NotFound,
-        409 | 412 => Kind::Conflict,
-        _ => Kind::Invalid,
-    };
-    let code = if code.is_empty() { String::new() } else { format!(" ({code})") };
-    let help = match kind {
-        Kind::AccessDenied => "; update the credentials with `berth connection set`",
-        Kind::NotFound => "; check the name",
-        _ => "",
-    };
-    Error::new(kind, format!("cannot {operation} {service}: HTTP {}{code}{help}", response.status))
-        .with_origin(Origin::Http { status: response.status })
+/// Like [`Service::response_error`], for a service that gives a `reason` in its own format instead of a code.
+pub(crate) fn status_error(service: &str, operation: &str, response: &Response, reason: &str) -> Error {
+    let mut failure = ErrorResponse::of(response);
+    reason.clone_into(&mut failure.code);
+    failure.to_error(operation, service)
 }

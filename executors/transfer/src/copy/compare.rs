@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 
+use super::failures::concerns_one_entry;
 use super::listing::{Pair, Support};
 use super::mirror::Surplus;
 use super::queue::{FileJob, JobOutcome};
@@ -63,8 +64,9 @@ impl Transfer<'_> {
             self.options.verify == Verify::None && self.options.mirror.is_none() && self.options.replace;
         let mut pairs = self.list_both(pass.is_first, || {
             let mut entries = self.endpoints.sink.list(self.filter.prune()).peekable();
-            let is_denied = |first: &_| matches!(first, Err(Error { kind: Kind::AccessDenied, .. }));
-            found.is_write_only = may_be_write_only && entries.peek().is_some_and(is_denied);
+            if may_be_write_only && let Some(Err(error)) = entries.peek() {
+                found.is_write_only = error.kind == Kind::AccessDenied && concerns_one_entry(error);
+            }
             Box::new(entries.take(if found.is_write_only { 0 } else { usize::MAX }))
         })?;
         while let Some(pair) = pairs.next()? {

@@ -1,5 +1,7 @@
 //! Failures of single entries, which do not stop the others.
 
+use std::collections::BTreeSet;
+
 use crate::error::{Error, Kind, Origin, Rejections};
 
 /// Maximum number of paths that are remembered.
@@ -7,15 +9,28 @@ const MAX_PATHS: usize = 1000;
 
 /// Returns `true` if other entries may succeed after this error. An outage or a full disk affects them all.
 pub(super) fn concerns_one_entry(error: &Error) -> bool {
+    if error.origin == Origin::Account {
+        return false;
+    }
+
     match error.kind {
         Kind::Rejected | Kind::AccessDenied | Kind::Conflict | Kind::Invalid | Kind::NotFound => true,
         Kind::Failed | Kind::Unavailable | Kind::Disk | Kind::Stopped | Kind::TimedOut => false,
     }
 }
 
+/// What has failed for some entries.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Operation {
+    Copy,
+    Delete,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     reasons: Rejections,
+    /// The paths that have a reason.
+    paths: BTreeSet<String>,
     /// The kind that all failures have in common, or else [`Kind::Rejected`].
     kind: Option<Kind>,
     /// The origin of the first failure.
@@ -32,6 +47,10 @@ impl Failures {
         self.kind =
             Some(if self.kind.is_none_or(|kind| kind == error.kind) { error.kind } else { Kind::Rejected });
         self.origin.get_or_insert(error.origin);
+        if self.reasons.has_overflowed() || !self.paths.insert(path.to_owned()) {
+            return;
+        }
+
         let names_entry = [' ', '/', '`'].iter().any(|before| {
             let mut starts =
                 error.message.match_indices(path).map(|(start, _)| error.message.split_at(start));
@@ -58,15 +77,19 @@ impl Failures {
 
     /// Returns the error that names the entries. If every entry failed in the same way, as with wrong
     /// credentials, it has their kind. So has a conflict with another writer, which a retry can resolve.
-    pub(super) fn to_error(&self, has_successes: bool) -> Error {
+    pub(super) fn to_error(&self, operation: Operation, has_successes: bool) -> Error {
+        let (verb, others) = match operation {
+            Operation::Copy => ("copy", " (all others were copied)"),
+            Operation::Delete => ("delete", " (all others were deleted)"),
+        };
         let kind =
             self.kind.filter(|kind| !has_successes || *kind == Kind::Conflict).unwrap_or(Kind::Rejected);
         let count = self.reasons.count();
         let named = self.reasons.examples();
-        let others = if has_successes { " (all others were copied)" } else { "" };
+        let others = if has_successes { others } else { "" };
         let message = match count.as_str() {
             "1" => format!("{named}{others}"),
-            _ => format!("cannot copy {count} files{others}:\n  {named}"),
+            _ => format!("cannot {verb} {count} files{others}:\n  {named}"),
         };
         Error::new(kind, message).with_origin(self.origin.unwrap_or(Origin::Other))
     }

@@ -1,7 +1,7 @@
 //! Mirroring: deletes the entries that exist only at the destination.
 
 use super::compare::{Findings, is_unreadable, obstruction};
-use super::failures::Failures;
+use super::failures::{Failures, Operation, concerns_one_entry};
 use super::{Pass, Transfer};
 use crate::error::{Error, Kind};
 use crate::spec::filter::empty_source_error;
@@ -96,9 +96,21 @@ impl Transfer<'_> {
         if let Some(error) = self.deletion_error(found) {
             return Err(Error::new(error.kind, format!("{error}; nothing was deleted")));
         }
-        let sink = &self.endpoints.sink;
-        // The directories above the current entry. Each is deleted after its contents.
+
         let mut removed = Removed::default();
+        let mut failures = Failures::default();
+        let mut remove = |entry: &Entry| -> Result<(), Error> {
+            removed.any = true;
+            let is_hopeless = removed.files == 0 && failures.is_systematic();
+            match self.endpoints.sink.remove(entry) {
+                Ok(()) => removed.files += u64::from(!entry.is_dir()),
+                Err(error) if concerns_one_entry(&error) && !is_hopeless => failures.add(&entry.path, &error),
+                Err(error) => return Err(error),
+            }
+            Ok(())
+        };
+
+        // The directories above the current entry. Each is deleted after its contents.
         let mut dirs = Vec::<Entry>::new();
         for entry in std::mem::take(&mut found.surplus.entries).finish()? {
             let entry = entry?;
@@ -106,17 +118,19 @@ impl Transfer<'_> {
                 continue;
             }
             while let Some(dir) = dirs.pop_if(|dir| !entry.path_bytes().starts_with(dir.path_bytes())) {
-                sink.remove(&dir)?;
+                remove(&dir)?;
             }
-            removed.any = true;
             if entry.is_dir() {
                 dirs.push(entry);
             } else {
-                sink.remove(&entry)?;
-                removed.files += 1;
+                remove(&entry)?;
             }
         }
-        dirs.iter().rev().try_for_each(|dir| sink.remove(dir))?;
+        dirs.iter().rev().try_for_each(remove)?;
+
+        if !failures.is_empty() {
+            return Err(failures.to_error(Operation::Delete, removed.files > 0));
+        }
         Ok(removed)
     }
 }

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::Transfer;
+use super::failures::Operation;
 use super::shard::Share;
 use crate::error::Error;
 use crate::store::Entry;
@@ -84,7 +85,7 @@ impl Transfer<'_> {
         let planned = Planned::default();
         let (found, tally) = self.run_pass(true, Some(&planned))?;
         if !tally.failures.is_empty() {
-            return Err(tally.failures.to_error(false));
+            return Err(tally.failures.to_error(Operation::Copy, false));
         }
         let planned = planned.0.into_inner().unwrap_or_else(PoisonError::into_inner);
         let rejection = self.deletion_error(&found).map(|error| error.message);

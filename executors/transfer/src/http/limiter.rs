@@ -1,5 +1,5 @@
-//! Adaptive concurrency limit (AIMD) with exponential backoff. The limit halves when a service throttles,
-//! then rises slowly.
+//! Adaptive concurrency limit (AIMD), and exponential backoff for each request. An isolated failure delays only its
+//! own request. The limit halves when failures are frequent, then rises slowly.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -7,11 +7,13 @@ use std::time::{Duration, Instant};
 use crate::error::{Error, Kind};
 use crate::task::{progress, shutdown};
 
-/// An outage is reported after this many failures in a row. A single one is routine.
-const FAILURES_BEFORE_WARNING: u32 = 4;
+/// An outage is reported once a request has failed this many times. A single one is routine.
+const FAILURES_BEFORE_WARNING: u32 = 6;
+/// The limit halves if this many of the last 16 requests have failed.
+const FAILURES_BEFORE_DECREASE: u32 = 4;
 /// Maximum delay that is honored from a service's `Retry-After` header.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(600);
-const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(125);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// Interval at which waiters check for shutdown.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -31,11 +33,17 @@ struct State {
     limit: usize,
     /// Number of successful requests since the limit last changed.
     successes: usize,
-    /// No request starts before this time.
-    paused_until: Instant,
-    /// When the current series of consecutive failures began.
+    /// One bit for each of the last requests since the limit was halved, which is set if it failed.
+    recent_failures: u16,
+    /// The current outage has been reported.
+    has_warned: bool,
+}
+
+/// The failures of one request.
+#[derive(Debug, Default)]
+pub(crate) struct Backoff {
+    pub(super) failures: u32,
     failing_since: Option<Instant>,
-    failures: u32,
 }
 
 /// Permission for one in-flight request.
@@ -43,18 +51,11 @@ struct State {
 pub(crate) struct Permit<'a>(&'a AdaptiveLimiter);
 
 impl AdaptiveLimiter {
-    /// Creates a limiter. `retry_timeout` is how long the service may keep failing before the transfer gives
+    /// Creates a limiter. `retry_timeout` is how long a request may keep failing before the transfer gives
     /// up.
     pub(crate) fn new(max_limit: usize, retry_timeout: Duration) -> AdaptiveLimiter {
-        let now = Instant::now();
-        let state = State {
-            in_flight: 0,
-            limit: max_limit,
-            successes: 0,
-            paused_until: now,
-            failing_since: None,
-            failures: 0,
-        };
+        let state =
+            State { in_flight: 0, limit: max_limit, successes: 0, recent_failures: 0, has_warned: false };
         AdaptiveLimiter { state: Mutex::new(state), changed: Condvar::new(), max_limit, retry_timeout }
     }
 
@@ -70,20 +71,19 @@ impl AdaptiveLimiter {
         let mut state = self.state();
         loop {
             shutdown::check()?;
-            let paused = state.paused_until.saturating_duration_since(Instant::now());
-            if state.in_flight < state.limit && paused.is_zero() {
+            if state.in_flight < state.limit {
                 state.in_flight += 1;
                 return Ok(Permit(self));
             }
-            let pause = if paused.is_zero() { POLL_INTERVAL } else { paused.min(POLL_INTERVAL) };
-            state = self.changed.wait_timeout(state, pause).unwrap_or_else(PoisonError::into_inner).0;
+            state = self.changed.wait_timeout(state, POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 
     /// Records that the service responded without throttling the request.
     pub(crate) fn record_success(&self) {
         let mut state = self.state();
-        (state.failing_since, state.failures) = (None, 0);
+        state.recent_failures <<= 1;
+        state.has_warned = false;
         state.successes += 1;
         if state.successes >= state.limit && state.limit < self.max_limit {
             (state.successes, state.limit) = (0, state.limit + 1);
@@ -91,35 +91,46 @@ impl AdaptiveLimiter {
         }
     }
 
-    /// Records that the service is throttling or unreachable, with its `Retry-After` if it sent one.
+    /// Records that the service is throttling or unreachable, with its `Retry-After` if it sent one. Returns
+    /// how long the request must wait before its next attempt.
     ///
     /// # Errors
-    /// Returns an error if it has been failing for longer than the retry timeout.
-    pub(crate) fn record_failure(&self, retry_after: Option<Duration>, cause: &str) -> Result<(), Error> {
-        let retry_after = retry_after.map(|pause| pause.min(MAX_RETRY_AFTER));
+    /// Returns an error if the request has been failing for longer than the retry timeout.
+    pub(crate) fn record_failure(
+        &self,
+        backoff: &mut Backoff,
+        retry_after: Option<Duration>,
+        cause: &str,
+    ) -> Result<Duration, Error> {
         let now = Instant::now();
+        let timeout_s = self.retry_timeout.as_secs();
+        if now.duration_since(*backoff.failing_since.get_or_insert(now)) > self.retry_timeout {
+            return Err(Error::new(
+                Kind::Unavailable,
+                format!("{cause}; giving up after {timeout_s} seconds"),
+            ));
+        }
+
+        let pause = match retry_after {
+            Some(pause) => pause.clamp(INITIAL_BACKOFF, MAX_RETRY_AFTER),
+            None => jitter((INITIAL_BACKOFF * 2u32.saturating_pow(backoff.failures)).min(MAX_BACKOFF), now),
+        };
+        backoff.failures += 1;
+
         let mut state = self.state();
-        let since = *state.failing_since.get_or_insert(now);
-        if now.duration_since(since) > self.retry_timeout {
-            let text = format!("{cause}; giving up after {} seconds", self.retry_timeout.as_secs());
-            return Err(Error::new(Kind::Unavailable, text));
+        state.recent_failures = (state.recent_failures << 1) | 1;
+        // Requests above the limit started before it was last halved, and say nothing about the new one.
+        if state.recent_failures.count_ones() >= FAILURES_BEFORE_DECREASE && state.in_flight < state.limit {
+            state.limit = (state.limit / 2).max(1);
+            state.successes = 0;
+            state.recent_failures = 0;
         }
-        // Concurrent requests tend to fail together, so halve the limit only once per pause.
-        if state.paused_until <= now {
-            (state.limit, state.successes) = ((state.limit / 2).max(1), 0);
-            let pause = (INITIAL_BACKOFF * 2u32.pow(state.failures.min(6))).min(MAX_BACKOFF);
-            state.failures += 1;
-            if state.failures == FAILURES_BEFORE_WARNING {
-                progress::warn(&format!(
-                    "{cause}; retrying for up to {} seconds",
-                    self.retry_timeout.as_secs()
-                ));
-            }
-            state.paused_until = now + retry_after.unwrap_or_else(|| jitter(pause, now));
-        } else if let Some(pause) = retry_after {
-            state.paused_until = state.paused_until.max(now + pause);
+
+        if backoff.failures == FAILURES_BEFORE_WARNING && !state.has_warned {
+            state.has_warned = true;
+            progress::warn(&format!("{cause}; retrying for up to {timeout_s} seconds"));
         }
-        Ok(())
+        Ok(pause)
     }
 }
 
@@ -142,24 +153,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn honors_retry_after_and_halves_limit() {
+    fn isolated_failures_delay_only_their_own_requests() {
         let limiter = AdaptiveLimiter::new(8, Duration::from_secs(60));
-        let before = Instant::now();
-        for _ in 0..4 {
-            limiter.record_failure(Some(Duration::from_millis(300)), "busy").unwrap();
+        for _ in 0..20 {
+            let pause = limiter.record_failure(&mut Backoff::default(), Some(MAX_RETRY_AFTER), "busy");
+            assert_eq!(pause, Ok(MAX_RETRY_AFTER));
+            assert_eq!(limiter.state().limit, 8);
+
+            drop(limiter.acquire().unwrap());
+            (0..49).for_each(|_| limiter.record_success());
         }
-        assert_eq!(limiter.state().limit, 4, "concurrent failures count once");
-        drop(limiter.acquire().unwrap());
-        assert!(before.elapsed() >= Duration::from_millis(300));
+    }
+
+    #[test]
+    fn frequent_failures_halve_the_limit_until_they_end() {
+        let limiter = AdaptiveLimiter::new(8, Duration::from_secs(60));
+        let mut backoff = Backoff::default();
+        let mut previous = Duration::ZERO;
+        for _ in 0..FAILURES_BEFORE_DECREASE {
+            let pause = limiter.record_failure(&mut backoff, None, "busy").unwrap();
+            assert!(pause > previous);
+            previous = pause;
+        }
+        assert_eq!(limiter.state().limit, 4);
+
         (0..30).for_each(|_| limiter.record_success());
         assert_eq!(limiter.state().limit, 8);
     }
 
     #[test]
-    fn fails_after_retry_timeout() {
-        let limiter = AdaptiveLimiter::new(1, Duration::from_millis(1));
-        limiter.record_failure(None, "no connection").unwrap();
-        std::thread::sleep(Duration::from_millis(5));
-        assert_eq!(limiter.record_failure(None, "no connection").unwrap_err().kind, Kind::Unavailable);
+    fn request_fails_after_retry_timeout_although_others_succeed() {
+        let limiter = AdaptiveLimiter::new(1, Duration::from_secs(1));
+        let failing_since = Instant::now().checked_sub(Duration::from_secs(2));
+        limiter.record_success();
+
+        let failed = limiter.record_failure(&mut Backoff { failures: 1, failing_since }, None, "busy");
+        assert_eq!(failed.unwrap_err().kind, Kind::Unavailable);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::Read as _;
 
-use super::{PreparedRequest, Response, Service, is_transient};
+use super::{PreparedRequest, Response, Service};
 use crate::error::{Error, Kind};
 
 const MAX_PAGE_DOCUMENTS: usize = 2_000;
@@ -63,7 +63,7 @@ impl<'a> Pager<'a> {
             page.clear();
             Some(from.as_reader().take(MAX_PAGE_BYTES as u64).read_to_end(&mut page).map(drop))
         };
-        let response = self.service.send(|| build(body), is_transient, read)?;
+        let response = self.service.send(|| build(body), Response::is_transient, read)?;
         Ok(if response.is_success() { Response { body: page, ..response } } else { response })
     }
 }

@@ -13,7 +13,7 @@ use ureq::http::Method;
 
 use crate::error::{Error, Kind};
 use crate::format::edm;
-use crate::http::{Headers, Response, status_error};
+use crate::http::{ErrorResponse, Headers, Response};
 use crate::spec::Connection;
 use crate::spec::options::Options;
 use crate::store::azure::account::{self, Account};
@@ -70,12 +70,12 @@ impl AzTable {
         let table = api.account.access().credential()?.sas_field("tn");
         let path = table.map_or_else(|| "Tables".to_owned(), |table| format!("{table}()"));
         let response = api.request(&Method::GET, &path, &[("$top", "1")], &headers(None), &[])?;
-        let code = error_code(&response);
+        let code = ErrorResponse::of(&response).code;
         // The service checks permissions only after it has accepted the credentials.
         if response.is_success() || code == "AuthorizationPermissionMismatch" {
             Ok(())
         } else {
-            Err(status_error(&display_name, "access", &response, &code))
+            Err(api.status_error("access", &response))
         }
     }
 
@@ -83,11 +83,11 @@ impl AzTable {
         let body = format!("{{\"TableName\":\"{}\"}}", self.table);
         let headers = headers(Some("application/json"));
         let response = self.api.request(&Method::POST, "Tables", &[], &headers, body.as_bytes())?;
-        let error_code = error_code(&response);
+        let error_code = ErrorResponse::of(&response).code;
         if response.is_success() || error_code == "TableAlreadyExists" {
             Ok(())
         } else {
-            Err(status_error(&self.display_name, "create", &response, &error_code))
+            Err(self.api.status_error("create", &response))
         }
     }
 
@@ -108,7 +108,7 @@ impl AzTable {
         match response.status {
             _ if response.is_success() => Ok(Some(response)),
             404 => Ok(None),
-            _ => Err(status_error(&self.display_name, "read", &response, &error_code(&response))),
+            _ => Err(self.api.status_error("read", &response)),
         }
     }
 
@@ -267,11 +267,4 @@ fn headers(content: Option<&str>) -> Headers {
     let always = [("accept", "application/json;odata=minimalmetadata"), ("dataserviceversion", "3.0")];
     let all = always.into_iter().chain(content.map(|content| ("content-type", content)));
     all.map(|(name, value)| (name, value.to_owned())).collect()
-}
-
-/// Extracts the service's error code.
-fn error_code(response: &Response) -> String {
-    let text = String::from_utf8_lossy(&response.body);
-    let error_code = text.split_once("\"code\":\"").and_then(|(_, rest)| rest.split('"').next());
-    error_code.or(response.header("x-ms-error-code")).unwrap_or_default().to_owned()
 }

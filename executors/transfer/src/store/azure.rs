@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use jiff::Timestamp;
 
 use super::checksum::{self, Checksum};
 use super::objects::properties::{BLAKE3, PropertyRules};
@@ -115,11 +114,8 @@ impl Azure {
             Credential::Anonymous if !code.is_empty() => Ok(()),
             // The signature of a service SAS covers a container or blob whose name the token does not include.
             Credential::Sas(_) if !code.is_empty() && credential.sas_field("sr").is_some() => {
-                let expiry = credential.sas_field("se").and_then(|text| parse_sas_time(&text));
-                expiry.filter(|expiry| *expiry < Timestamp::now()).map_or(Ok(()), |expiry| {
-                    let message =
-                        format!("cannot use az://{name}: its SAS expired at {expiry}; set a new one");
-                    Err(Error::new(Kind::AccessDenied, message))
+                api.account.access().explain_expiry().map_or(Ok(()), |cause| {
+                    Err(Error::new(Kind::AccessDenied, format!("cannot use az://{name}: {cause}")))
                 })
             }
             _ => Err(api.status_error("list containers in", &response)),
@@ -268,11 +264,6 @@ fn error_code(response: &Response) -> &str {
 /// Returns the header that sets the `Content-MD5` of a whole blob.
 fn md5_header(md5: &[u8; 16]) -> (&'static str, String) {
     ("x-ms-blob-content-md5", BASE64.encode(md5))
-}
-
-/// Parses a time in a SAS, which may be just a date.
-fn parse_sas_time(text: &str) -> Option<Timestamp> {
-    text.parse().or_else(|_| format!("{text}T00:00Z").parse()).ok()
 }
 
 impl Catalog for Azure {

@@ -15,7 +15,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 use super::{Entry, Properties};
 use crate::access::Access;
 use crate::error::{Error, Kind};
-use crate::http::{Headers, PreparedRequest, Response, Service, status_error};
+use crate::http::{Class, ErrorResponse, Headers, PreparedRequest, Response, Service};
 use crate::spec::options::Options;
 pub(super) use destination::Destination;
 pub(super) use request::{HeaderList, Request};
@@ -24,26 +24,6 @@ pub(super) use scope::{Catalog, Page, Scope, decode_name};
 /// The characters to percent-encode in a query, and in a path.
 pub(super) const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 pub(super) const IN_PATH: &AsciiSet = &IN_QUERY.remove(b'/');
-
-/// The error codes of Azure and S3 that concern a single object, with their remedies.
-const OBJECT_ERRORS: [(&[&str], &str); 4] = [
-    (
-        &["BlobArchived", "BlobBeingRehydrated", "InvalidObjectState"],
-        "restore it from the archive tier first",
-    ),
-    (
-        &["LeaseIdMissing", "BlobImmutableDueToPolicy", "BlobImmutableDueToLegalHold", "SnapshotsPresent"],
-        "a lease, a retention policy or a snapshot protects it",
-    ),
-    (
-        &["InvalidUri", "InvalidURI", "InvalidResourceName", "KeyTooLongError", "XMinioInvalidObjectName"],
-        "the service does not accept this name",
-    ),
-    (
-        &["PathConflict", "ExistingObjectIsDirectory", "ExistingObjectIsFile", "XMinioParentIsObject"],
-        "this service cannot have a file and a directory with the same name",
-    ),
-];
 
 pub(super) type Query<'a> = &'a [(&'a str, &'a str)];
 
@@ -124,20 +104,12 @@ impl<A: Protocol> ObjectClient<A> {
     }
 
     pub(super) fn status_error(&self, operation: &str, response: &Response) -> Error {
-        status_error(&self.service.name, operation, response, &A::error_code(response))
+        self.service.response_error(operation, &self.service.name, response)
     }
 
-    /// Returns the error for a request about one object. It is [`Kind::Rejected`] if other objects are
-    /// unaffected.
+    /// Returns the error for a request about one object.
     pub(super) fn object_error(&self, operation: &str, path: &str, response: &Response) -> Error {
-        let name = self.object_name(path);
-        let code = A::error_code(response);
-        match OBJECT_ERRORS.iter().find(|(codes, _)| codes.contains(&code.as_str())) {
-            Some((_, remedy)) => {
-                Error::new(Kind::Rejected, format!("cannot {operation} {name}: {code}; {remedy}"))
-            }
-            None => status_error(&name, operation, response, &code),
-        }
+        self.service.response_error(operation, &self.object_name(path), response)
     }
 
     pub(super) fn ensure_success(
@@ -169,6 +141,11 @@ impl<A: Protocol> ObjectClient<A> {
     /// Requests the properties of an object. Returns `None` if it does not exist.
     pub(super) fn head(&self, path: &str) -> Result<Option<Response>, Error> {
         let response = self.send(&Request::head(path))?;
+        // S3 has its error code in the body, which a response to HEAD lacks. This one may mean an expired token.
+        if response.status == 400 && A::error_code(&response).is_empty() {
+            let first_byte = Request::get(path).headers(A::range("bytes=0-0".to_owned()));
+            self.ensure_success("examine", path, self.send(&first_byte)?)?;
+        }
         (response.status != 404).then(|| self.ensure_success("examine", path, response)).transpose()
     }
 
@@ -206,9 +183,15 @@ impl<A: Protocol> ObjectClient<A> {
     ) -> Result<Option<Properties>, Error> {
         let response = self.send(request)?;
         properties.is_partial = false;
+        let class = ErrorResponse::of(&response).class;
         properties.tags = match response.status {
             200..300 => xml::tags(&response.body).ok_or_else(|| self.invalid_response("read tags in"))?,
-            401 | 403 => {
+            _ if class == Class::Unsupported => {
+                properties.unsupported.push("tags (the source does not return them)".to_owned());
+                BTreeMap::new()
+            }
+            // Anonymous readers of a public object get the same codes as credentials that are no longer valid.
+            401 | 403 if !matches!(class, Class::Account(_)) || self.head(request.path).is_ok() => {
                 properties.unsupported.push("tags (the source's credentials cannot read them)".to_owned());
                 BTreeMap::new()
             }

@@ -19,6 +19,7 @@ mod remote;
 mod round_trip_files;
 mod round_trip_tables;
 mod search;
+mod service_errors;
 mod sftp;
 mod support;
 mod table_stores;

@@ -4,7 +4,7 @@
 mod generic;
 mod hdfs;
 mod livy;
-mod service;
+pub(crate) mod service;
 mod yarn;
 
 use std::cell::RefCell;

@@ -13,7 +13,7 @@ use super::listing::{Cursor, Selection, is_counted};
 use super::manifest::{Manifest, Record, Writer, buffer_of};
 use super::parallel::map_in_order;
 use super::pieces::{Digest, PIECE_SIZE, Piece, Pieces};
-use crate::error::{Error, Kind, Rejections};
+use crate::error::{Error, Kind, Origin, Rejections};
 use crate::report::Report;
 use crate::spec::options::Verify;
 use crate::spec::{TransferSpec, location};
@@ -357,6 +357,10 @@ fn unreadable(file: &Entry, reason: String) -> Record {
 
 /// Returns the message of a source's error if it concerns one entry. An outage fails the backup instead.
 fn reason_of(error: Error) -> Result<String, Error> {
+    if error.origin == Origin::Account {
+        return Err(error);
+    }
+
     match error.kind {
         Kind::Rejected
         | Kind::AccessDenied

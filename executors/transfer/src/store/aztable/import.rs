@@ -10,11 +10,11 @@ use std::time::Duration;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ureq::http::Method;
 
+use super::AzTable;
 use super::entity::{Entity, EntityWriter, PARTITION, ROW, TIMESTAMP};
-use super::{AzTable, error_code};
 use crate::error::{Error, Kind};
 use crate::format::edm::EdmType;
-use crate::http::{is_transient, status_error};
+use crate::http::is_transient;
 use crate::report::Report;
 use crate::spec::options::RowsMode;
 use crate::table::Import;
@@ -310,21 +310,8 @@ impl AzTable {
                 status if is_transient(status) && attempts < MAX_ATTEMPTS => {
                     thread::sleep(Duration::from_millis(250) * 2u32.pow(attempts));
                 }
-                status if is_transient(status) => {
-                    return Err(Error::new(
-                        Kind::Unavailable,
-                        format!("{} returned HTTP {status}", self.display_name),
-                    ));
-                }
                 400 | 413 => return Err(rejected(&message(&response.body))),
-                _ => {
-                    return Err(status_error(
-                        &self.display_name,
-                        "write entities to",
-                        &response,
-                        &error_code(&response),
-                    ));
-                }
+                _ => return Err(self.api.status_error("write entities to", &response)),
             }
         }
     }

@@ -9,15 +9,13 @@ use ureq::http::Method;
 
 use super::object::{DEFAULT_CONTENT_TYPE, Object};
 use crate::error::{Error, Kind, MAX_CORRUPTION_ATTEMPTS};
-use crate::http::{PreparedRequest, Response, Service, status_error};
+use crate::http::{ErrorResponse, PreparedRequest, Response, Service};
 use crate::spec::Connection;
 use crate::spec::options::Options;
 use crate::store::objects::IN_QUERY;
 
 const DEFAULT_ENDPOINT: &str = "https://storage.googleapis.com";
 const JSON: &str = "application/json";
-/// Maximum number of characters that a message quotes from the service's explanation.
-const MAX_EXPLANATION_CHARS: usize = 300;
 
 #[derive(Debug)]
 pub(super) struct Bucket {
@@ -169,7 +167,7 @@ impl Bucket {
             let response = self.send(&Method::POST, &url, &content_type, &body)?;
             match response.status {
                 412 => return Ok(None),
-                400 if message_of(&response).to_lowercase().contains("crc32c") => {}
+                400 if ErrorResponse::of(&response).message.to_lowercase().contains("crc32c") => {}
                 _ => return self.parse("write to", &response).map(Some),
             }
         }
@@ -278,7 +276,7 @@ impl Bucket {
     }
 
     fn error(&self, operation: &str, response: &Response) -> Error {
-        status_error(self.location(), operation, response, &message_of(response))
+        self.service.response_error(operation, self.location(), response)
     }
 }
 
@@ -289,10 +287,4 @@ fn encode(text: &str) -> String {
 /// Returns the end of an object's URL. The slashes in its name are encoded too.
 fn path_of(name: &str) -> String {
     format!("/{}", encode(name))
-}
-
-/// Returns the start of the service's explanation of an error, which names a missing permission, for example.
-fn message_of(response: &Response) -> String {
-    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-    body["error"]["message"].as_str().unwrap_or_default().chars().take(MAX_EXPLANATION_CHARS).collect()
 }

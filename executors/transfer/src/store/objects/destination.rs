@@ -7,7 +7,7 @@ use std::sync::{PoisonError, RwLock};
 use super::properties::{PropertyRules, Refused, Stored};
 use super::{HeaderList, Protocol};
 use crate::error::{Error, Origin};
-use crate::http::Response;
+use crate::http::{Class, ErrorResponse, Response};
 use crate::store::{Comparison, Entries, Entry};
 
 #[derive(Debug)]
@@ -93,7 +93,8 @@ impl Destination {
             let code = P::error_code(&response);
             let blames_tier =
                 code.contains("Tier") || matches!(&*code, "InvalidStorageClass" | "InvalidHeaderValue");
-            let blames_tags = matches!(response.status, 403 | 501) || code.contains("NotSupported");
+            let blames_tags =
+                response.status == 403 || ErrorResponse::of(&response).class == Class::Unsupported;
             match stored.properties.tier {
                 Some(tier) if blames_tier => refused.tiers.extend([tier]),
                 _ if blames_tags && !stored.properties.tags.is_empty() => refused.tags = true,

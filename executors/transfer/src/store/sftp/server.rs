@@ -9,9 +9,10 @@ use super::error::{SftpError, Status};
 use super::session::{Attributes, Session};
 use super::ssh::Ssh;
 use crate::error::{Error, Kind};
-use crate::http::limiter::AdaptiveLimiter;
+use crate::http::limiter::{AdaptiveLimiter, Backoff};
 use crate::spec::Connection;
 use crate::spec::options::Options;
+use crate::task::shutdown;
 
 /// Number of connections per server. More than one helps because each connection's encryption uses only one
 /// CPU, but the number is kept low because servers limit it.
@@ -75,6 +76,7 @@ impl Server {
         &self,
         mut operation: impl FnMut(&Session) -> Result<T, SftpError>,
     ) -> Result<Result<T, Status>, Error> {
+        let mut backoff = Backoff::default();
         loop {
             let permit = self.limiter.acquire()?;
             let done = self.session().and_then(|session| operation(&session));
@@ -84,7 +86,8 @@ impl Server {
                 Err(SftpError::Status(status)) => Err(status),
                 Err(SftpError::Fatal(error)) => return Err(error),
                 Err(SftpError::Lost(cause)) => {
-                    self.limiter.record_failure(None, &format!("{}: {cause}", self.name))?;
+                    let cause = format!("{}: {cause}", self.name);
+                    shutdown::sleep(self.limiter.record_failure(&mut backoff, None, &cause)?)?;
                     continue;
                 }
             };

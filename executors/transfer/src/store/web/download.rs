@@ -14,7 +14,7 @@ use ureq::{Body, BodyReader};
 
 use super::url::{Address, masked};
 use crate::error::{Error, Kind};
-use crate::http::{Headers, PreparedRequest, Response, Service, status_error};
+use crate::http::{Class, ErrorResponse, Headers, PreparedRequest, Response, Service};
 use crate::spec::options::Options;
 use crate::store::checksum::Checksum;
 use crate::task::shutdown;
@@ -68,12 +68,12 @@ impl Client {
     }
 
     fn status_error(&self, response: &Response) -> Error {
-        let error = status_error(self.name(), "read", response, "");
-        if error.kind != Kind::AccessDenied {
-            return error;
+        let mut failure = ErrorResponse::of(response);
+        // The usual remedies refer to a connection, which a URL does not have.
+        if let Class::Object(Kind::AccessDenied) | Class::Account(Kind::AccessDenied) = failure.class {
+            "check the credentials in the URL, and whether it has expired".clone_into(&mut failure.remedy);
         }
-        let remedy = "check the credentials in the URL, and whether it has expired";
-        Error { message: format!("cannot read {}: HTTP {}; {remedy}", self.name(), response.status), ..error }
+        failure.to_error("read", self.name())
     }
 
     /// Counts an interruption and pauses.

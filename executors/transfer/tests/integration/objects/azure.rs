@@ -32,6 +32,8 @@ fn copies_blobs_whole() -> Result<()> {
         skips_only_empty_directory_markers,
         takes_over_unfinished_upload_only_on_request,
         rejects_only_the_invalid_name,
+        signs_metadata_in_the_order_of_the_service,
+        mirror_continues_after_a_protected_blob,
     ];
     fixture.check(&[ANY_STORE, own].concat())
 }
@@ -176,6 +178,28 @@ fn takes_over_unfinished_upload_only_on_request(fixture: &Fixture<'_>) -> Result
         fixture.copy("taken", &to, "take_over true")?;
         ensure!(fixture.store.get(&path)?.body == random_bytes(size));
     }
+    Ok(())
+}
+
+fn signs_metadata_in_the_order_of_the_service(fixture: &Fixture<'_>) -> Result<()> {
+    let metadata =
+        ["x-ms-meta-file: 1", "x-ms-meta-file1: 2", "x-ms-meta-file_name: 3", "x-ms-meta-files: 4"];
+    fixture.store.put("raw/sorted", &metadata, b"1")?;
+    fixture.copy("$RAW/sorted", "$RAW/sorted-2", "")?;
+    ensure_headers(&fixture.store.get("raw/sorted-2")?, &metadata)
+}
+
+fn mirror_continues_after_a_protected_blob(fixture: &Fixture<'_>) -> Result<()> {
+    const REJECTED: i32 = 79;
+
+    fixture.workspace.write("protected/a", "1")?;
+    fixture.store.put("raw/protected/x", &[], b"2")?;
+    fixture.store.put("raw/protected/y", &[], b"3")?;
+    fixture.store.request("PUT", "raw/protected/x?comp=snapshot", &[], &[])?.ensure_success()?;
+
+    let run = fixture.run("protected/", "$RAW/protected/", "mirror 100")?;
+    run.expect(REJECTED, "protected/x: HTTP 409 (SnapshotsPresent)")?;
+    ensure!(fixture.store.rclone(&["lsf", "store:raw/protected"])? == "a\nx\n");
     Ok(())
 }
 

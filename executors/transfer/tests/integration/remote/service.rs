@@ -14,28 +14,28 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use crate::support::stdout_of;
 
-pub(super) struct Request {
-    pub(super) method: String,
+pub(crate) struct Request {
+    pub(crate) method: String,
     /// The path and the query.
-    pub(super) target: String,
-    pub(super) headers: Vec<String>,
-    pub(super) body: String,
+    pub(crate) target: String,
+    pub(crate) headers: Vec<String>,
+    pub(crate) body: String,
 }
 
-pub(super) struct Response {
-    pub(super) status: u16,
+pub(crate) struct Response {
+    pub(crate) status: u16,
     /// Header lines, each ending with CRLF.
-    pub(super) headers: String,
-    pub(super) body: String,
+    pub(crate) headers: String,
+    pub(crate) body: String,
 }
 
 /// A handler's result. `None` closes the connection without a response.
-pub(super) fn respond(status: u16, body: impl ToString) -> Option<Response> {
+pub(crate) fn respond(status: u16, body: impl ToString) -> Option<Response> {
     Some(Response { status, headers: String::new(), body: body.to_string() }).filter(|_| status > 0)
 }
 
 /// Starts a service and returns its URL.
-pub(super) fn serve(mut handle: impl FnMut(&Request) -> Option<Response> + Send + 'static) -> Result<String> {
+pub(crate) fn serve(mut handle: impl FnMut(&Request) -> Option<Response> + Send + 'static) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let url = format!("http://{}", listener.local_addr()?);
     thread::spawn(move || {
@@ -45,7 +45,7 @@ pub(super) fn serve(mut handle: impl FnMut(&Request) -> Option<Response> + Send 
 }
 
 /// Starts a service with a certificate from a new CA. Returns its URL and the CA's certificate as PEM.
-pub(super) fn serve_tls(
+pub(crate) fn serve_tls(
     mut handle: impl FnMut(&Request) -> Option<Response> + Send + 'static,
 ) -> Result<(String, String)> {
     let mut ca = rcgen::CertificateParams::default();
@@ -91,7 +91,7 @@ fn exchange(stream: impl Read + Write, handle: &mut impl FnMut(&Request) -> Opti
 
 impl Request {
     /// Sends the request to another server.
-    pub(super) fn forward(&self, url: &str) -> Option<Response> {
+    pub(crate) fn forward(&self, url: &str) -> Option<Response> {
         let mut curl = Command::new("curl");
         curl.args(["-sS", "-X", &self.method, "-w", "\n%{http_code}", &format!("{url}{}", self.target)]);
         curl.args(self.headers.iter().flat_map(|header| ["-H", header]));
@@ -106,7 +106,7 @@ impl Request {
 
 /// What happens to the first submission that passes a proxy.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     RequestLost,
     ResponseLost,
     /// The client gets a timeout, and the request reaches the server only just before its repetition.
@@ -114,10 +114,10 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    pub(super) const ALL: [Fault; 3] = [Fault::RequestLost, Fault::ResponseLost, Fault::Delayed];
+    pub(crate) const ALL: [Fault; 3] = [Fault::RequestLost, Fault::ResponseLost, Fault::Delayed];
 
     /// Starts a proxy for the server at `url`, and returns its URL.
-    pub(super) fn proxy(self, url: &str) -> Result<String> {
+    pub(crate) fn proxy(self, url: &str) -> Result<String> {
         let url = url.to_owned();
         let mut submissions = 0;
         serve(move |request| {
