@@ -31,6 +31,11 @@ pub(crate) async fn run(cli: Cli) -> Result<Exit, Failure> {
         cli.command,
         Command::Dev(_) | Command::Server(_) | Command::Agent(_) | Command::Proxy { .. }
     );
+    // A daemon's log is a part of its configuration.
+    if !is_daemon {
+        berth_logging::init_from_env().map_err(Failure::usage)?;
+    }
+
     let mut command = pin!(dispatch(cli, &session));
     let result = tokio::select! {
         result = &mut command => result,

@@ -36,6 +36,11 @@ fn main() -> ExitCode {
         eprintln!("berth-connect is started by berth-transfer; use `berth cp FROM TO`");
         return ExitCode::FAILURE;
     };
+    if let Err(message) = berth_logging::init_from_env() {
+        eprintln!("berth-connect: {message}");
+        return ExitCode::FAILURE;
+    }
+
     // The drivers enable two crypto providers, and rustls panics if it has to choose.
     #[cfg(any(feature = "cassandra", feature = "oracle"))]
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
@@ -52,6 +57,7 @@ fn main() -> ExitCode {
 }
 
 fn open(name: &str, hello: &Hello) -> Result<Box<dyn Connector>, Error> {
+    tracing::debug!(connector = name, "opening the store");
     if matches!(name, "mssql" | "oracle") {
         eprintln!(
             "warning: the {name} connector is a preview that has never run against a real server; \

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, Read, Write};
 use std::mem;
+use std::time::Instant;
 
 use berth_connector::{
     Batch, Capability, Checkpoints, Column, Commit, Error, ErrorKind, Executed, Frame, Hello, Mode, Omission,
@@ -171,9 +172,41 @@ pub(crate) fn serve(
     };
     respond(Ok(Reply::Hello { version: VERSION, capabilities: session.connector.capabilities() }), output)?;
     while let Some(frame) = Frame::read(input)? {
-        respond(session.handle(frame, output), output)?;
+        let request = name_of(&frame);
+        tracing::debug!(request, "received a request");
+        let started = Instant::now();
+        let result = session.handle(frame, output);
+
+        tracing::debug!(request, succeeded = result.is_ok(), duration = ?started.elapsed(), "handled a request");
+        respond(result, output)?;
     }
     Ok(())
+}
+
+/// Names a frame for the log, which must not show its credentials or rows.
+fn name_of(frame: &Frame<'_, Request>) -> &'static str {
+    match frame {
+        Frame::Control(Request::Hello(_)) => "hello",
+        Frame::Control(Request::Check) => "check",
+        Frame::Control(Request::Describe { .. }) => "describe",
+        Frame::Control(Request::Omissions) => "omissions",
+        Frame::Control(Request::Count { .. }) => "count",
+        Frame::Control(Request::Plan { .. }) => "plan",
+        Frame::Control(Request::Position) => "position",
+        Frame::Control(Request::Batch(_)) => "batch",
+        Frame::Control(Request::Read(_)) => "read",
+        Frame::Control(Request::Map { .. }) => "map",
+        Frame::Control(Request::Normalize { .. }) => "normalize",
+        Frame::Control(Request::Checkpoints) => "checkpoints",
+        Frame::Control(Request::Write { .. }) => "write",
+        Frame::Control(Request::Delete { .. }) => "delete",
+        Frame::Control(Request::Commit(_)) => "commit",
+        Frame::Control(Request::Begin { .. }) => "begin",
+        Frame::Control(Request::Execute(_)) => "execute",
+        Frame::Control(Request::End { .. }) => "end",
+        Frame::Rows(_) => "rows",
+        Frame::Error(_) => "error",
+    }
 }
 
 fn respond(result: Result<Reply>, output: &mut impl Write) -> io::Result<()> {

@@ -55,6 +55,7 @@ impl Access {
     /// Returns an error if the secret or a certificate is malformed, or a task uses the node's own identity.
     pub(crate) fn new(store: Store, connection: &Connection) -> Result<Access, Error> {
         let auth = Auth::of(store, connection.settings()).map_err(Error::invalid)?;
+        tracing::debug!(?store, provider = auth.name(), "selected the credential provider");
         if auth.is_ambient() && is_task() {
             let message = format!(
                 "cannot use `auth={}` in a task: a node's identity belongs to no tenant; have it listed in \

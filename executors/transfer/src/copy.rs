@@ -238,6 +238,7 @@ impl<'a> Transfer<'a> {
 
     /// Compares the source with the destination and copies what is missing.
     fn run_pass(&self, is_first: bool, dry_run: Option<&plan::Planned>) -> Result<(Findings, Tally), Error> {
+        tracing::debug!(is_first, workers = self.workers(), "comparing both sides and copying");
         let pass = Pass { is_first, work: WorkQueue::new(self.memory_max()), dry_run };
         let mut found = Findings::default();
         thread::scope(|scope| {

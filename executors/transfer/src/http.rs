@@ -3,6 +3,7 @@
 mod error_codes;
 mod error_response;
 pub(crate) mod limiter;
+mod logged;
 pub(crate) mod one_shot;
 pub(crate) mod pager;
 
@@ -177,6 +178,7 @@ impl Service {
     ) -> Result<T, Error> {
         let mut backoff = Backoff::default();
         loop {
+            let _span = tracing::debug_span!("http.request", retry = backoff.failures).entered();
             let permit = self.limiter.acquire()?;
             let mut retry_after = None;
             let result = attempt(&mut retry_after);
@@ -247,7 +249,7 @@ impl Service {
         read_body: &mut impl FnMut(&mut Body) -> Option<io::Result<()>>,
     ) -> Result<Response, ureq::Error> {
         let requested = request.uri().clone();
-        let response = self.agent.run(request)?;
+        let response = logged::run(&self.agent, request)?;
         let target = Some(response.get_uri()).filter(|uri| **uri != requested).map(|uri| {
             // The query of a redirect is usually a signature, which differs each time.
             format!("//{}{}", uri.host().unwrap_or_default(), uri.path())
@@ -272,7 +274,7 @@ static ONE_SHOT_AGENT: LazyLock<Agent> = LazyLock::new(|| agent(1, None));
 
 /// Sends a single GET request and returns its status code.
 pub(crate) fn status(url: &str) -> Result<u16, ureq::Error> {
-    Ok(ONE_SHOT_AGENT.get(url).call()?.status().as_u16())
+    Ok(logged::run(&ONE_SHOT_AGENT, Request::get(url).body(())?)?.status().as_u16())
 }
 
 /// Returns `true` if the status code indicates a transient failure.

@@ -73,6 +73,11 @@ fn main() -> ExitCode {
     if dir == FETCH_TOKEN_FLAG {
         return fetch_token();
     }
+    if let Err(message) = berth_logging::init_from_env() {
+        log(&message);
+        return ExitCode::from(Kind::Invalid as u8);
+    }
+
     let dir = Path::new(&dir);
     // `berth cp` created the directory for this process only. Clean it up even if `berth cp` is killed.
     let temp_dir = std::env::args_os().nth(2).filter(|flag| flag == DELETE_SPEC_FLAG).map(|_| {

@@ -2,7 +2,6 @@
 //! reserved for data.
 
 use std::io::{self, IsTerminal as _};
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -77,19 +76,8 @@ pub fn init(config: &Config) -> Result<(), Error> {
 }
 
 fn filter(config: &Config) -> Result<Targets, Error> {
-    // A bare word that is not a level would be parsed as a target name and suppress all other output.
-    let is_directive = |word: &str| word.contains('=') || word.contains("::");
-    let is_level = |word: &str| !word.is_empty() && LevelFilter::from_str(word).is_ok();
-    if let Some(word) =
-        config.filter.split(',').map(str::trim).find(|word| !is_directive(word) && !is_level(word))
-    {
-        return Err(Error::Filter {
-            filter: config.filter.clone(),
-            reason: format!("\"{word}\" is not a level"),
-        });
-    }
-    Targets::from_str(&config.filter)
-        .map_err(|error| Error::Filter { filter: config.filter.clone(), reason: error.to_string() })
+    berth_logging::parse_filter(&config.filter)
+        .map_err(|reason| Error::Filter { filter: config.filter.clone(), reason })
 }
 
 #[cfg(test)]

@@ -54,8 +54,13 @@ pub fn is_secret_name(text: &str) -> bool {
     text.len() <= SECRET_NAME_MAX && text.split('/').all(is_valid_segment)
 }
 
-/// The prefix of the environment variables that Berth sets. A spec cannot use it.
+/// The prefix of the environment variables that Berth sets.
 pub const RESERVED_ENV_PREFIX: &str = "BERTH_";
+
+/// Returns whether a spec must not set this environment variable. It may turn on the debug log of a built-in task.
+pub fn is_reserved_env_name(name: &str) -> bool {
+    name.starts_with(RESERVED_ENV_PREFIX) && name != "BERTH_LOG_FILTER"
+}
 
 /// Returns whether `text` is a portable name for an environment variable.
 pub fn is_env_name(text: &str) -> bool {

@@ -61,6 +61,7 @@ impl Renewing {
             (Err(error), _) => return Err(error),
         };
         let renew_at_ms = expires_at_ms - RENEWAL_MARGIN_MS.min((expires_at_ms - now_ms) / 2);
+        tracing::debug!(valid_for_ms = expires_at_ms - now_ms, "using a temporary credential");
         *cached = Some(Cached { credential: credential.clone(), expires_at_ms, renew_at_ms });
         Ok(credential)
     }

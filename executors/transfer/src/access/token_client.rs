@@ -73,6 +73,7 @@ impl TokenClient {
         let (head, mut body) = self.agent.run(request).map_err(unreachable)?.into_parts();
         let body = body.with_config().limit(MAX_RESPONSE_SIZE).read_to_string().map_err(unreachable)?;
         let status = head.status.as_u16();
+        tracing::debug!(provider = self.auth.name(), %host, status, "requested a token");
         if head.status.is_success() {
             return Ok(body);
         }

@@ -116,6 +116,7 @@ impl AdaptiveLimiter {
             None => jitter((INITIAL_BACKOFF * 2u32.saturating_pow(backoff.failures)).min(MAX_BACKOFF), now),
         };
         backoff.failures += 1;
+        tracing::debug!(cause, ?pause, "retrying after a pause");
 
         let mut state = self.state();
         state.recent_failures = (state.recent_failures << 1) | 1;
@@ -124,6 +125,7 @@ impl AdaptiveLimiter {
             state.limit = (state.limit / 2).max(1);
             state.successes = 0;
             state.recent_failures = 0;
+            tracing::debug!(limit = state.limit, "reduced the concurrency");
         }
 
         if backoff.failures == FAILURES_BEFORE_WARNING && !state.has_warned {

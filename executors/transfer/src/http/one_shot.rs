@@ -3,7 +3,7 @@
 use ureq::Agent;
 use ureq::http::{HeaderMap, Method, Request};
 
-use super::{MAX_BODY_SIZE, Response};
+use super::{MAX_BODY_SIZE, Response, logged};
 use crate::access::tls::Tls;
 use crate::error::{Error, Kind};
 
@@ -35,7 +35,8 @@ impl OneShot {
         let request = Request::builder().method(method).uri(url).body(body);
         let mut request = request.map_err(|error| Error::invalid(format!("the URL is invalid: {error}")))?;
         request.headers_mut().clone_from(headers);
-        let (head, mut body) = self.agent.run(request).map_err(|error| explain(&error))?.into_parts();
+        let (head, mut body) =
+            logged::run(&self.agent, request).map_err(|error| explain(&error))?.into_parts();
         let body = body.with_config().limit(MAX_BODY_SIZE).read_to_vec().map_err(|error| explain(&error))?;
         Ok(Response { status: head.status.as_u16(), headers: head.headers, body })
     }

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use berth_transfer::error::Kind;
 
 use crate::remote::service::{Request, Response, respond, serve};
-use crate::support::Workspace;
+use crate::support::{Azurite, ObjectStore as _, Run, Workspace};
 
 const DENIED: i32 = Kind::AccessDenied as i32;
 const SAS: &str = "sv=1&se=2099-01-01&sig=SECRET";
@@ -109,4 +109,41 @@ fn data_lake_storage_gets_a_blob_without_its_tags() -> Result<()> {
 
     let run = workspace.run("from az://lake/tagged/\nto az://lake/raw/\nverify none\nserver_side never\n")?;
     run.expect(0, "tags (the destination refuses them)")?.expect_output("copied", 1).map(drop)
+}
+
+#[test]
+fn log_shows_requests_and_retries_but_no_secret() -> Result<()> {
+    let mut is_busy = true;
+    let workspace = workspace("az", SAS, 1, move |request| {
+        if request.method == "GET" {
+            return respond(200, NO_BLOBS);
+        }
+        if std::mem::take(&mut is_busy) { refuse("az", 503, "ServerBusy") } else { respond(201, "") }
+    })?;
+    let upload = |filter: &str| Run::of(workspace.command(UPLOAD)?.env("BERTH_LOG_FILTER", filter));
+
+    let log = upload("trace")?.expect(0, "complete")?.stderr;
+    for text in ["provider=\"key\"", "method=PUT", "/raw/0?***", "status=503", "duration=", "r-1", "retry=1"]
+    {
+        ensure!(log.contains(text), "{text}: {log}");
+    }
+    ensure!(!log.contains("SECRET"), "{log}");
+
+    ensure!(!upload("")?.expect(0, "complete")?.stderr.contains("method="));
+    upload("loud")?.expect(Kind::Invalid as i32, "not a level").map(drop)
+}
+
+#[test]
+fn log_shows_the_phases_of_a_load_but_no_row() -> Result<()> {
+    let Some(azurite) = Azurite::start_tables()? else { return Ok(()) };
+    let workspace = Workspace::new()?;
+    workspace.connect("lake", &azurite.account().connection())?;
+    workspace.write("in.csv", "PartitionKey,RowKey,item\nSECRET,SECRET,SECRET\n")?;
+
+    let mut load = workspace.command("from in.csv\nto aztable://lake/orders\n")?;
+    let run = Run::of(load.env("BERTH_LOG_FILTER", "trace"))?
+        .expect(0, "importing rows")?
+        .expect(0, "committing")?;
+    ensure!(!run.stderr.contains("SECRET") && !run.stderr.contains("SharedKey"), "{run:?}");
+    Ok(())
 }

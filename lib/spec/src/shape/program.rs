@@ -4,7 +4,7 @@ use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     Container, ExecutorKind, FILES_MAX, FileContent, PORTS_MAX, Port, TaskFile, VOLUMES_MAX, VolumeMount,
 };
-use berth_types::name::{RESERVED_ENV_PREFIX, is_env_name};
+use berth_types::name::{RESERVED_ENV_PREFIX, is_env_name, is_reserved_env_name};
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::quote;
@@ -101,7 +101,7 @@ fn check_name(entry: &tree::Entry, reader: &mut Reader<'_>) {
         let message = format!("invalid environment variable name {}", quote(name));
         let why = "names may contain letters, digits and `_`, and must not start with a digit";
         reader.report(reader.invalid_value(entry.key_span, message).why(why));
-    } else if name.starts_with(RESERVED_ENV_PREFIX) {
+    } else if is_reserved_env_name(name) {
         let message =
             format!("cannot set {}: the prefix {RESERVED_ENV_PREFIX} is reserved by Berth", quote(name));
         reader.report(reader.invalid_value(entry.key_span, message).help("choose a different name"));

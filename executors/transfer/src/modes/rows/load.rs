@@ -8,6 +8,7 @@ use std::path::Path;
 
 use berth_transfer_spec::Store;
 use jiff::Timestamp;
+use tracing::debug;
 
 use super::incremental::Increment;
 use super::mapping::{self, Mapping, Purpose};
@@ -52,6 +53,7 @@ fn load(spec: &TransferSpec, destination: &mut dyn Destination) -> Result<Summar
     if receipt.is_none() && batch.is_none() && spec.options.newer_by.is_none() {
         return load_all(spec, destination, None);
     }
+    debug!("reading the checkpoint");
     destination.require_checkpoints()?;
     let mut checkpoint = Checkpoint::read(destination, receipt.as_deref())?;
     if let Some(id) = receipt
@@ -121,6 +123,7 @@ fn load_all(
     if spec.options.verify == Verify::ReadBack && destination.expose(spec.options.rows)? {
         load.read_back(destination, &mut summary)?;
     }
+    debug!("committing");
     destination.commit(checkpoint.map(Checkpoint::into_update))?;
     if !summary.is_verified {
         load.read_back(destination, &mut summary)?;
@@ -167,6 +170,7 @@ fn load_increment(
         result => result?,
     }
     checkpoint.iter_mut().for_each(|checkpoint| increment.save(checkpoint));
+    debug!("committing");
     destination.commit(checkpoint.map(Checkpoint::into_update)).map(|()| Pass::Committed(summary))
 }
 
@@ -194,6 +198,7 @@ impl<'a> Draft<'a> {
         checkpoint: &mut Option<Checkpoint>,
         since: Option<Since>,
     ) -> Result<Draft<'a>, Error> {
+        debug!("opening the source");
         let layout = destination.layout()?;
         let declared = mapping::declared_columns(spec, destination, layout.columns())?;
         let mut input = Input::open(spec, files, &declared, since)?;
@@ -218,6 +223,7 @@ impl<'a> Draft<'a> {
 
     /// Creates what the destination lacks, and maps the source to it.
     pub(super) fn prepare(self, destination: &mut dyn Destination) -> Result<Load<'a>, Error> {
+        debug!(columns = self.wanted.len(), "preparing the destination");
         let Draft { spec, source, wanted, .. } = self;
         spec.report.ensure_exact()?;
         let stored = if wanted.is_empty() { wanted } else { destination.prepare(&wanted, &spec.options)? };
@@ -264,6 +270,7 @@ impl<'a> Load<'a> {
         rows: u64,
     ) -> Result<Summary, Error> {
         self.spec.refuse_empty(rows)?;
+        debug!(rows, "importing the staged rows");
         ensure_stored(self.spec, table.import_staged(staged, &mut self.import())?, rows)?;
         Ok(Summary { rows: Some(rows), ..Summary::default() })
     }
@@ -275,6 +282,7 @@ impl<'a> Load<'a> {
         summary: &mut Summary,
     ) -> Result<(), Error> {
         if self.spec.options.verify == Verify::ReadBack {
+            debug!("reading the rows back");
             let difference = verify::compare(self, destination)?;
             verify::ensure_match(self.spec, &difference, summary.rejected_rows)?;
             summary.is_verified = true;
@@ -308,6 +316,7 @@ impl<'a> Load<'a> {
         let spec = self.spec;
         let is_unparsed =
             spec.options.bad_rows == 0 && self.mapping.is_identity() && self.source.has_binary();
+        debug!(is_part, "importing rows");
         let mut sent = 0;
         let mut written = 0;
         if let Some(table) =
@@ -328,6 +337,7 @@ impl<'a> Load<'a> {
                 destination.import(&mut counted, &mut import)
             })?;
         }
+        debug!(sent, written, "imported rows");
         ensure_stored(spec, written, sent - import.rejected.count)?;
         import.rejected.report(&spec.report);
         Ok(Summary {

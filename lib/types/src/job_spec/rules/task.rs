@@ -12,7 +12,7 @@ use crate::job_spec::{
     GANG_MAX, OnDisconnect, Param, ParamKind, PlacementOptions, ProgramSpec, Retry, RuntimeOptions,
     SHARES_MAX, Spread, TEXT_BYTES_MAX, TaskFile, TaskSpec, VolumeMount, json, limits,
 };
-use crate::name::{NameKind, RESERVED_ENV_PREFIX, is_env_name, is_output_key};
+use crate::name::{NameKind, RESERVED_ENV_PREFIX, is_env_name, is_output_key, is_reserved_env_name};
 use crate::resources::{CPU, MEMORY, RESOURCES_MAX};
 
 /// The maximum length of an environment variable name, in bytes.
@@ -223,7 +223,7 @@ fn check_env(env: &[(String, Template)]) -> Checked {
         at_most("env", name.len(), ENV_NAME_MAX)?;
         ensure("env", is_env_name(name), format_args!("invalid environment variable name `{name}`"))?;
         let reserved = format_args!("cannot set `{name}`: the prefix {RESERVED_ENV_PREFIX} is reserved");
-        ensure("env", !name.starts_with(RESERVED_ENV_PREFIX), reserved)?;
+        ensure("env", !is_reserved_env_name(name), reserved)?;
     }
     distinct("env", env.iter().map(|(name, _)| name))
 }
