@@ -13,6 +13,7 @@ use std::fmt;
 
 use blake3::hazmat::ChainingValue;
 
+use crate::access::Access;
 use crate::error::{Error, Kind};
 pub use crate::spec::filter::Prune;
 use checksum::Checksum;
@@ -145,6 +146,8 @@ pub struct Reference {
     pub url: String,
     /// The signature in `url` is the connection's own secret, rather than one for this object alone.
     pub is_secret: bool,
+    /// The source's credentials, if the destination may need their token. A copy can outlast any one token.
+    pub(crate) access: Option<Access>,
 }
 
 impl fmt::Debug for Reference {

@@ -1,6 +1,7 @@
 //! Finds or installs the servers that the transfer tests run against. The tests start the servers themselves.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
@@ -11,7 +12,9 @@ use crate::connect;
 use crate::host::Host;
 
 /// The Azure Storage emulator.
-const AZURITE: &str = "azurite@3.35.0";
+const AZURITE: &str = "azurite@3.37.0";
+/// The oldest Node.js that it supports, which is newer than Debian's.
+const AZURITE_NODE: u32 = 22;
 /// An S3-compatible object store.
 const SEAWEEDFS: &str = "seaweedfs=4.18";
 /// The Google Cloud Storage emulator, as a Go module.
@@ -108,14 +111,32 @@ pub(super) fn rclone(host: &Host) -> Result<PathBuf> {
     Ok(packages::conda(host, &[RCLONE])?.join("bin/rclone"))
 }
 
+/// Installs Azurite, with a script for each service that starts it with a suitable Node.js.
 pub(super) fn azurite(host: &Host) -> Result<PathBuf> {
-    let dir = packages::cache().join("azurite");
-    let program = dir.join("node_modules/.bin/azurite-blob");
-    if !program.exists() {
-        host.require(&[("npm", "npm")])?;
-        fs::create_dir_all(&dir)?;
-        println!("installing {AZURITE}");
+    host.require(&[("npm", "npm")])?;
+    let node = azurite_node(host)?;
+    let dir = packages::cached("azurite", &format!("{AZURITE} for {}", node.display()), |dir| {
+        fs::create_dir(dir)?;
         quiet(command("npm", &["install", "--no-audit", "--no-fund", AZURITE, "--prefix"]).arg(dir))?;
+
+        for name in ["azurite-blob", "azurite-queue", "azurite-table"] {
+            let main = dir.join("node_modules/.bin").join(name);
+            let script = dir.join(name);
+            fs::write(
+                &script,
+                format!("#!/bin/sh\nexec '{}' '{}' \"$@\"\n", node.display(), main.display()),
+            )?;
+            fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
+        }
+        Ok(())
+    })?;
+    Ok(dir.join("azurite-blob"))
+}
+
+fn azurite_node(host: &Host) -> Result<PathBuf> {
+    let major = quiet(&mut command("node", &["--print", "process.versions.node.split('.')[0]"]))?;
+    if major.trim().parse::<u32>()? >= AZURITE_NODE {
+        return find("node").context("cannot find node");
     }
-    Ok(program)
+    Ok(packages::conda(host, &[&format!("nodejs={AZURITE_NODE}")])?.join("bin/node"))
 }

@@ -2,8 +2,6 @@
 //!
 //! A listing includes all properties of a blob except its tags, and so also the origin that each copy records.
 
-use std::sync::Arc;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
@@ -23,7 +21,6 @@ use crate::spec::options::Options;
 use account::Account;
 use blocks::BlockUpload;
 use in_place::SpooledUpload;
-use read_url::UrlSigner;
 
 mod blocks;
 mod in_place;
@@ -33,6 +30,8 @@ mod server_side;
 pub(super) mod account;
 
 const SCHEME: &str = "az";
+/// The origin of a blob that is visible although its content is incomplete.
+const UNFINISHED: &str = "unfinished";
 /// Maximum length in bytes of a ranged read for which the service returns an MD5 checksum.
 const MAX_MD5_RANGE: usize = 4 << 20;
 /// Maximum length of a blob name, in UTF-16 code units.
@@ -62,11 +61,11 @@ fn metadata_name(name: &str) -> String {
 /// An Azure Blob Storage location: either a prefix within a container or a single blob.
 #[derive(Debug)]
 pub struct Azure {
-    api: Arc<ObjectClient<Account>>,
+    api: ObjectClient<Account>,
     container: String,
     scope: Scope,
     destination: Destination,
-    url_signer: UrlSigner,
+    account_name: String,
     take_over: bool,
     is_sharded: bool,
 }
@@ -87,11 +86,11 @@ impl Azure {
         let account = Account::new(connection, account::Service::Blobs)?;
         let api = ObjectClient::new(&format!("az://{name}/{container}"), account, options);
         Ok(Azure {
-            api: Arc::new(api.with_root(format!("az://{name}"))),
+            api: api.with_root(format!("az://{name}")),
             container: container.to_owned(),
             scope: Scope::parse(path),
             destination: Destination::new(&RULES),
-            url_signer: UrlSigner::new(connection.get("account").unwrap_or_default()),
+            account_name: connection.get("account").unwrap_or_default().to_owned(),
             take_over: options.take_over,
             is_sharded: options.shard.is_some(),
         })
@@ -289,8 +288,12 @@ impl Source for Azure {
     fn list(&self, _: Prune) -> Entries<'_> {
         Box::new(self.scope.source_entries(&self.api.service.name, self).map(|entry| {
             let mut entry = entry?;
-            if list::is_pending_copy(&entry) {
-                entry.kind = EntryKind::Unreadable { reason: "a copy to it is still pending".to_owned() };
+            if entry.is_file() && entry.copied_from == UNFINISHED {
+                let cause = "a copy to it is still pending, or was never finished";
+                let remedy = "wait for that copy or repeat it, or exclude the blob";
+                entry.kind = EntryKind::Unreadable {
+                    reason: format!("cannot read {}: {cause}; {remedy}", entry.path),
+                };
             }
             Ok(entry)
         }))
@@ -374,7 +377,7 @@ impl Sink for Azure {
         source: &Entry,
         existing: Option<&Entry>,
     ) -> Result<Option<WriteOutcome>, Error> {
-        self.copy_blob(reference, source, existing)
+        self.copy_server_side(reference, source, existing)
     }
 
     fn remove(&self, existing: &Entry) -> Result<(), Error> {

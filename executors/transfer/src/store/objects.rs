@@ -3,6 +3,7 @@
 pub(super) mod properties;
 pub(super) mod xml;
 mod destination;
+mod parallel;
 mod request;
 mod scope;
 
@@ -18,6 +19,7 @@ use crate::error::{Error, Kind};
 use crate::http::{Class, ErrorResponse, Headers, PreparedRequest, Response, Service};
 use crate::spec::options::Options;
 pub(super) use destination::Destination;
+pub(super) use parallel::copy_concurrently;
 pub(super) use request::{HeaderList, Request};
 pub(super) use scope::{Catalog, Page, Scope, decode_name};
 

@@ -74,6 +74,12 @@ impl Properties {
         *self == Properties::default()
     }
 
+    /// Returns `true` if the tier is one whose content must be restored before it can be read. Google's
+    /// `ARCHIVE` is not.
+    pub(crate) fn is_archived(&self) -> bool {
+        matches!(self.tier.as_deref(), Some("Archive" | "GLACIER" | "DEEP_ARCHIVE"))
+    }
+
     /// Returns the modification time of the file that the object was made from.
     pub(super) fn recorded_time(&self) -> Option<Timestamp> {
         parse_time(self.metadata_value(MTIME)?)

@@ -10,8 +10,8 @@ use crate::http::{Headers, PreparedRequest, Response};
 use crate::spec::Connection;
 use crate::store::objects::{IN_PATH, IN_QUERY, Protocol};
 
-/// The `x-ms-version` of the REST API.
-const VERSION: &str = "2021-08-06";
+/// The `x-ms-version` of the REST API. It is the first that has the tier `Cold`.
+pub(super) const VERSION: &str = "2021-12-02";
 /// The characters to percent-encode in table paths. `$`, `(` and `)` are excluded, because they appear in
 /// paths such as `orders()` and `$batch`.
 const IN_TABLES: &AsciiSet = &IN_PATH.remove(b'$').remove(b'(').remove(b')');

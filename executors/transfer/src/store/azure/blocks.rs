@@ -1,10 +1,10 @@
-//! Resumable uploads of block blobs (Put Block, Put Block List).
+//! Resumable uploads of block blobs (Put Block or Put Block From URL, and Put Block List).
 //!
 //! Each block ID encodes the source fingerprint, the block number and the block's chaining value. The
 //! service's block list (Get Block List) therefore shows which parts of an unfinished file exist, and the
 //! next attempt needs no other state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::OnceLock;
 
@@ -16,14 +16,16 @@ use super::list::{self, Block};
 use super::{Azure, RULES, error_code};
 use crate::error::{Error, Kind};
 use crate::store::CHAINING_VALUE_LEN;
-use crate::store::objects::Request;
 use crate::store::objects::properties::BLAKE3;
+use crate::store::objects::{HeaderList, Request};
 use crate::store::{Entry, Parts, WriteOutcome};
 
 /// Prefix of a block ID. It is followed by the source fingerprint (16 bytes), the block number (4 bytes) and
 /// the BLAKE3 chaining value (32 bytes).
 const BLOCK_ID_PREFIX: &[u8; 4] = b"brth";
 const BLOCK_ID_LEN: usize = 4 + 16 + 4 + CHAINING_VALUE_LEN;
+/// Takes the place of the chaining value of a block that the service has copied, and no node has seen.
+pub(super) const UNHASHED: ChainingValue = [0; CHAINING_VALUE_LEN];
 
 #[derive(Debug, PartialEq, Eq)]
 struct BlockId {
@@ -98,7 +100,8 @@ pub(super) struct BlockUpload<'a> {
     path: String,
     source: Entry,
     existing: Option<Entry>,
-    completed: BTreeMap<u32, ChainingValue>,
+    /// The blocks of this version of the source that the service already has.
+    present: Vec<BlockId>,
     md5: OnceLock<[u8; 16]>,
 }
 
@@ -112,7 +115,8 @@ impl<'a> BlockUpload<'a> {
     ) -> Result<BlockUpload<'a>, Error> {
         let path = store.writable_blob(source)?;
         let mut existing = store.make_room(source, existing)?;
-        let mut blocks = store.blocks(&path)?;
+        // A single block is not worth a request to find out whether it exists.
+        let mut blocks = if source.size > part { store.blocks(&path)? } else { Vec::new() };
         if store.must_take_over(&path, &blocks)? {
             store.discard_blocks(&path, existing.take())?;
             blocks.clear();
@@ -120,17 +124,17 @@ impl<'a> BlockUpload<'a> {
         let fingerprint = source.fingerprint();
         // Committed blocks count too: another process may have just completed the blob, or only its
         // properties may have changed.
-        let completed = blocks.iter().filter_map(|block| {
+        let present = blocks.iter().filter_map(|block| {
             let id = BlockId::parse(&block.id)?;
             let size = part.min(source.size.saturating_sub(u64::from(id.number).saturating_mul(part)));
-            (id.fingerprint == fingerprint && block.size == size).then_some((id.number, id.value))
+            (id.fingerprint == fingerprint && block.size == size).then_some(id)
         });
         Ok(BlockUpload {
             store,
             path,
             source: source.clone(),
             existing: existing.cloned(),
-            completed: completed.collect(),
+            present: present.collect(),
             md5: source.properties.md5.map_or_else(OnceLock::new, OnceLock::from),
         })
     }
@@ -138,16 +142,49 @@ impl<'a> BlockUpload<'a> {
     fn block_id(&self, number: u32, value: ChainingValue) -> String {
         BlockId { fingerprint: self.source.fingerprint(), number, value }.encode()
     }
+
+    /// Returns the numbers of the blocks that the service has copied in earlier attempts.
+    pub(super) fn copied(&self) -> BTreeSet<u32> {
+        self.present.iter().filter(|id| id.value == UNHASHED).map(|id| id.number).collect()
+    }
+
+    /// Returns a request that writes a block.
+    pub(super) fn block_request(&self, number: u32, value: ChainingValue) -> Request<'_> {
+        Request::put(&self.path).query("comp", "block").query("blockid", self.block_id(number, value))
+    }
+
+    /// Replaces the blob's content and properties in one step. `headers` are sent besides the properties.
+    pub(super) fn commit(
+        &self,
+        values: &[ChainingValue],
+        headers: HeaderList,
+    ) -> Result<WriteOutcome, Error> {
+        let mut list = "<?xml version=\"1.0\" encoding=\"utf-8\"?><BlockList>".to_owned();
+        for (number, value) in (0..).zip(values) {
+            let _ = write!(list, "<Latest>{}</Latest>", self.block_id(number, *value));
+        }
+        list.push_str("</BlockList>");
+        let request = Request::put(&self.path)
+            .query("comp", "blocklist")
+            .headers(headers)
+            .headers(self.md5.get().map(super::md5_header))
+            .body(list.as_bytes());
+        let response = self.store.create_blob(&request, &self.source, self.existing.as_ref())?;
+        match error_code(&response) {
+            // An earlier request committed the blob, but its response was lost.
+            "InvalidBlockList" => Ok(WriteOutcome::Changed),
+            _ => self.store.write_outcome(&self.path, &response),
+        }
+    }
 }
 
 impl Parts for BlockUpload<'_> {
     fn completed(&self) -> BTreeMap<u32, ChainingValue> {
-        self.completed.clone()
+        self.present.iter().filter(|id| id.value != UNHASHED).map(|id| (id.number, id.value)).collect()
     }
 
     fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Error> {
-        let request = Request::put(&self.path).query("comp", "block");
-        let request = request.query("blockid", self.block_id(number, value)).checked_body(bytes);
+        let request = self.block_request(number, value).checked_body(bytes);
         let response = self.store.upload(&request)?;
         self.store.api.ensure_success("write a block of", &self.path, response).map(drop)
     }
@@ -161,22 +198,7 @@ impl Parts for BlockUpload<'_> {
     }
 
     fn finish(&self, values: &[ChainingValue], digest: &blake3::Hash) -> Result<WriteOutcome, Error> {
-        let mut list = "<?xml version=\"1.0\" encoding=\"utf-8\"?><BlockList>".to_owned();
-        for (number, value) in (0..).zip(values) {
-            let _ = write!(list, "<Latest>{}</Latest>", self.block_id(number, *value));
-        }
-        list.push_str("</BlockList>");
-        let request = Request::put(&self.path)
-            .query("comp", "blocklist")
-            .headers([RULES.own_header(BLAKE3, digest)])
-            .headers(self.md5.get().map(super::md5_header))
-            .body(list.as_bytes());
-        let response = self.store.create_blob(&request, &self.source, self.existing.as_ref())?;
-        match error_code(&response) {
-            // An earlier request committed the blob, but its response was lost.
-            "InvalidBlockList" => Ok(WriteOutcome::Changed),
-            _ => self.store.write_outcome(&self.path, &response),
-        }
+        self.commit(values, vec![RULES.own_header(BLAKE3, digest)])
     }
 }
 

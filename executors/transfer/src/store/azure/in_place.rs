@@ -10,10 +10,11 @@ use std::os::unix::fs::FileExt as _;
 
 use blake3::hazmat::ChainingValue;
 
-use super::{Azure, RULES};
+use super::account::Account;
+use super::{Azure, RULES, UNFINISHED};
 use crate::error::Error;
 use crate::store::objects::Request;
-use crate::store::objects::properties::ORIGIN;
+use crate::store::objects::properties::{ORIGIN, Stored};
 use crate::store::{BlobType, Entry, Parts, WriteOutcome};
 
 /// Maximum length in bytes of one write.
@@ -36,8 +37,13 @@ impl Azure {
         } else {
             create.header("x-ms-blob-type", "AppendBlob")
         };
-        let unfinished = Entry { version: "unfinished".to_owned(), ..source.clone() };
-        let mut outcome = self.write_outcome(&path, &self.create_blob(&create, &unfinished, existing)?)?;
+        let create = create.headers(self.destination.precondition(existing));
+        let created = self.destination.write::<Account>(source, |stored| {
+            let unfinished = Stored { origin: UNFINISHED.to_owned(), ..stored.clone() };
+            self.upload(&create.clone().headers(RULES.headers(&unfinished)))
+        })?;
+
+        let mut outcome = self.write_outcome(&path, &created)?;
         let mut buffer = Vec::new();
         for offset in (0..source.size).step_by(MAX_WRITE) {
             let WriteOutcome::Done { version: Some(version) } = &outcome else { break };

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use roxmltree::Node;
 
-use super::RULES;
+use super::{RULES, UNFINISHED};
 use crate::http::Response;
 use crate::store::objects::properties::ORIGIN;
 use crate::store::objects::xml::{self, child, children, text};
@@ -97,7 +97,7 @@ fn complete<'a>(mut entry: Entry, find: impl Fn(Field) -> Option<&'a str>) -> Op
     match get("CopyStatus", "x-ms-copy-status") {
         None | Some("success") => {}
         Some(status) => {
-            entry.copied_from.clear();
+            UNFINISHED.clone_into(&mut entry.copied_from);
             properties.unsupported.extend((status == "pending").then(|| PENDING_COPY.to_owned()));
         }
     }
@@ -164,11 +164,14 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_copy_has_no_origin() {
+    fn only_successful_copy_keeps_its_origin() {
         let origin = |status: &str| {
             let properties = format!("{EMPTY}<CopyStatus>{status}</CopyStatus>");
             blob("<Name>a</Name>", &properties, "<berth_origin>0a</berth_origin>").copied_from
         };
-        assert_eq!(["success", "pending", "failed", "aborted"].map(origin), ["0a", "", "", ""]);
+        assert_eq!(
+            ["success", "pending", "failed", "aborted"].map(origin),
+            ["0a", UNFINISHED, UNFINISHED, UNFINISHED]
+        );
     }
 }

@@ -1,26 +1,35 @@
-//! Server-side copies with Copy Blob, which keeps the blob type and the content headers.
+//! Server-side copies (ADR 184).
 //!
-//! The service copies asynchronously, and continues if this process dies. The next attempt finds the pending
-//! copy by its origin, and waits for it.
+//! A block blob is copied with Put Block From URL, and is committed and resumed like an upload.
+//!
+//! Append and page blobs are copied with Copy Blob, which empties its destination first, and so is used only
+//! for new blobs. The service copies asynchronously, and continues if this process dies. The next attempt finds
+//! the pending copy by its origin, and waits for it.
 
 use std::time::Duration;
 
 use http::Uri;
 
-use super::{Azure, RULES, SCHEME, error_code, list};
+use super::blocks::{BlockUpload, UNHASHED};
+use super::{Azure, RULES, SCHEME, list};
+use crate::access::Credential;
 use crate::error::Error;
 use crate::http::Response;
-use crate::store::objects::Request;
 use crate::store::objects::properties::ORIGIN;
-use crate::store::{Entry, Reference, WriteOutcome};
+use crate::store::objects::{Request, copy_concurrently};
+use crate::store::{BlobType, Entry, PART_SIZE, Reference, WriteOutcome};
 use crate::task::shutdown;
 
 const FIRST_POLL: Duration = Duration::from_millis(50);
 const MAX_POLL: Duration = Duration::from_secs(2);
+/// A blob can have 100,000 uncommitted blocks, which include those of abandoned attempts.
+const MAX_BLOCKS: u64 = 25_000;
+/// Completes the phrase "cannot ... BLOB".
+const OPERATION: &str = "make a server-side copy to";
 
 impl Azure {
     /// See [`Sink::copy_from`](crate::store::Sink::copy_from).
-    pub(super) fn copy_blob(
+    pub(super) fn copy_server_side(
         &self,
         reference: &Reference,
         source: &Entry,
@@ -32,28 +41,107 @@ impl Azure {
         {
             return Ok(None);
         }
+
+        // An empty blob has no data to copy. For an archived one, reading it gives the clearer error.
+        if source.size == 0 || source.properties.is_archived() {
+            return Ok(None);
+        }
+
+        match source.properties.blob_type {
+            BlobType::Block => self.copy_blocks(reference, source, existing),
+            BlobType::Append | BlobType::Page => self.copy_blob(reference, source, existing),
+        }
+    }
+
+    fn copy_blocks(
+        &self,
+        reference: &Reference,
+        source: &Entry,
+        existing: Option<&Entry>,
+    ) -> Result<Option<WriteOutcome>, Error> {
+        let block_size = PART_SIZE.max(source.size.div_ceil(MAX_BLOCKS));
+        let count = u32::try_from(source.size.div_ceil(block_size)).expect("the block count is bounded");
+        let upload = BlockUpload::begin(self, source, block_size, existing)?;
+        let request_for = |number: u32| {
+            let start = u64::from(number) * block_size;
+            let end = source.size.min(start.saturating_add(block_size)) - 1;
+            upload
+                .block_request(number, UNHASHED)
+                .header("x-ms-source-range", format!("bytes={start}-{end}"))
+                .header("x-ms-source-if-match", &source.version)
+        };
+
+        // The first block shows whether the service can copy this blob. After it, an internal error is retried.
+        let copied = upload.copied();
+        let missing: Vec<u32> = (0..count).filter(|number| !copied.contains(number)).collect();
+        if let Some((first, others)) = missing.split_first() {
+            let is_complete = self.copy_block(request_for(*first).with_fallback(), reference)?
+                && copy_concurrently(others, |number| self.copy_block(request_for(number), reference))?;
+            if !is_complete {
+                return Ok(None);
+            }
+        }
+
+        upload.commit(&vec![UNHASHED; count as usize], Vec::new()).map(Some)
+    }
+
+    /// Sends Put Block From URL. Returns `false` if the service refuses; an ordinary copy then either succeeds
+    /// or explains the problem.
+    fn copy_block(&self, request: Request<'_>, reference: &Reference) -> Result<bool, Error> {
+        let mut request = request.header("x-ms-copy-source", &reference.url);
+        if let Some(access) = &reference.access
+            && let Credential::Bearer(token) = &*access.credential()?
+        {
+            request = request.header("x-ms-copy-source-authorization", format!("Bearer {token}"));
+        }
+
+        let response = self.upload(&request)?;
+        let reason = || self.api.object_error(OPERATION, request.path, &response);
+        match response.status {
+            // If the source has changed, the node has nothing to copy either.
+            200..300 | 412 => {}
+            401 | 403 | 405 | 501 => self.destination.stop_copies(reason()),
+            _ => self.destination.note_fallback(reason()),
+        }
+        Ok(response.is_success())
+    }
+
+    fn copy_blob(
+        &self,
+        reference: &Reference,
+        source: &Entry,
+        existing: Option<&Entry>,
+    ) -> Result<Option<WriteOutcome>, Error> {
         let path = self.writable_blob(source)?;
         if existing.is_some_and(list::is_pending_copy) {
             let found = self.api.send(&Request::head(&path))?;
             if RULES.own_value(&found, ORIGIN) == Some(&self.destination.stored(source).origin) {
                 return self.complete_copy(&path, reference, source, found).map(Some);
             }
+        } else if existing.is_some() || self.destination.is_write_only() {
+            let cause = "the service would empty an append or page blob before it has the new content";
+            self.note_failed_copy(&path, cause);
+            return Ok(None);
         }
+
         let existing = self.make_room(source, existing)?;
         let request = Request::put(&path)
             .with_fallback()
             .header("x-ms-copy-source", &reference.url)
             .header("x-ms-source-if-match", &source.version);
         let response = self.create_blob(&request, source, existing)?;
-        match (response.status, error_code(&response)) {
-            (200..300, _) => self.complete_copy(&path, reference, source, response).map(Some),
-            // The problem concerns this blob. An ordinary copy either resolves it or explains it.
-            (409 | 412 | 500, _) | (_, "BlobNotFound") => Ok(None),
-            _ => {
-                self.destination.stop_copies();
-                Ok(None)
-            }
+        if response.is_success() {
+            return self.complete_copy(&path, reference, source, response).map(Some);
         }
+
+        // Copy Blob takes no token for its source, so its refusal says nothing about block blobs.
+        self.destination.note_fallback(self.api.object_error(OPERATION, &path, &response));
+        Ok(None)
+    }
+
+    fn note_failed_copy(&self, path: &str, cause: &str) {
+        self.destination
+            .note_fallback(format_args!("cannot {OPERATION} {}: {cause}", self.api.object_name(path)));
     }
 
     /// Waits for a copy, and removes a connection's SAS from the `x-ms-copy-source` that the blob shows to its
@@ -97,12 +185,15 @@ impl Azure {
             return self.write_outcome(path, &response);
         }
         // The next pass replaces the empty blob that a failed copy leaves.
-        self.destination.stop_copies();
+        self.note_failed_copy(
+            path,
+            response.header("x-ms-copy-status-description").unwrap_or("it was aborted"),
+        );
         Ok(WriteOutcome::Changed)
     }
 }
 
-/// Returns `true` if two endpoints belong to the same service. The URL of the source contains a credential,
+/// Returns `true` if two endpoints belong to the same service. A reference to the source has a credential,
 /// which no other service may see.
 fn is_same_cloud(source: &str, destination: &str) -> bool {
     let cloud = |endpoint: &str| {

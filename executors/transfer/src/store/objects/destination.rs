@@ -1,6 +1,7 @@
 //! The decisions that every object store makes as a destination: what to store, when a copy is current, and
 //! what to do with credentials or services that allow less than usual.
 
+use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{PoisonError, RwLock};
 
@@ -9,6 +10,7 @@ use super::{HeaderList, Protocol};
 use crate::error::{Error, Origin};
 use crate::http::{Class, ErrorResponse, Response};
 use crate::store::{Comparison, Entries, Entry};
+use crate::task::progress;
 
 #[derive(Debug)]
 pub(in crate::store) struct Destination {
@@ -18,6 +20,8 @@ pub(in crate::store) struct Destination {
     is_write_only: AtomicBool,
     /// The service has refused a server-side copy, so it is not asked again.
     refuses_copies: AtomicBool,
+    /// The log already says that single objects are not copied on the server side.
+    has_noted_fallback: AtomicBool,
 }
 
 impl Destination {
@@ -27,6 +31,7 @@ impl Destination {
             refused: RwLock::default(),
             is_write_only: AtomicBool::new(false),
             refuses_copies: AtomicBool::new(false),
+            has_noted_fallback: AtomicBool::new(false),
         }
     }
 
@@ -113,7 +118,17 @@ impl Destination {
         !self.refuses_copies.load(Relaxed)
     }
 
-    pub(in crate::store) fn stop_copies(&self) {
-        self.refuses_copies.store(true, Relaxed);
+    /// Ends server-side copies, and logs why. The copy is as exact either way, so this is not in the report.
+    pub(in crate::store) fn stop_copies(&self, reason: impl Display) {
+        if !self.refuses_copies.swap(true, Relaxed) {
+            progress::warn(&format!("all remaining data passes through this node: {reason}"));
+        }
+    }
+
+    /// Logs why one object is not copied on the server side, if it is the first.
+    pub(in crate::store) fn note_fallback(&self, reason: impl Display) {
+        if !self.has_noted_fallback.swap(true, Relaxed) {
+            progress::warn(&format!("some data passes through this node: {reason}"));
+        }
     }
 }

@@ -48,7 +48,7 @@ pub(super) struct Refused {
 }
 
 /// The properties that a destination stores for a file.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(in crate::store) struct Stored {
     pub(in crate::store) properties: Properties,
     /// Identifies the source's version and these properties. It starts with the source's fingerprint.

@@ -1,8 +1,5 @@
 //! Server-side copies within one service: CopyObject, or UploadPartCopy for large objects.
 
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::thread;
-
 use percent_encoding::utf8_percent_encode;
 
 use super::account::Account;
@@ -11,15 +8,12 @@ use super::multipart::{LABEL_PART, Upload};
 use super::{RULES, S3, SCHEME};
 use crate::error::Error;
 use crate::http::Response;
-use crate::store::objects::{HeaderList, IN_PATH, Request, quoted, xml};
+use crate::store::objects::{HeaderList, IN_PATH, Request, copy_concurrently, quoted, xml};
 use crate::store::{Entry, Reference, WriteOutcome};
-use crate::task::shutdown;
 
 /// Objects up to this size in bytes are copied with one request, and larger ones in parts of at least this
 /// size. A request then ends well within its timeout.
 const PART_SIZE: u64 = 32 << 20;
-/// Number of parts of one object that are copied at once.
-const CONCURRENT_PARTS: u32 = 8;
 
 impl S3 {
     /// See [`Sink::copy_from`](crate::store::Sink::copy_from).
@@ -51,18 +45,26 @@ impl S3 {
         let response = self.destination.write::<Account>(source, |stored| {
             self.write_if_unchanged(request.clone().headers(RULES.headers(stored)), existing)
         })?;
-        Ok(self.copied_etag(&response).map(|etag| WriteOutcome::Done { version: Some(etag) }))
+        Ok(self.copied_etag(&key, &response).map(|etag| WriteOutcome::Done { version: Some(etag) }))
     }
 
     /// Returns the ETag of a successful copy. After a failure, an ordinary copy either succeeds or explains
     /// the problem.
-    fn copied_etag(&self, response: &Response) -> Option<String> {
-        if matches!(response.status, 400 | 403 | 405 | 501)
-            && list::error_code(&response.body) != "InvalidObjectState"
+    fn copied_etag(&self, key: &str, response: &Response) -> Option<String> {
+        if response.is_success()
+            && let Some(etag) = xml::field(&response.body, "ETag")
         {
-            self.destination.stop_copies();
+            return Some(quoted(&etag));
         }
-        xml::field(&response.body, "ETag").filter(|_| response.is_success()).map(|etag| quoted(&etag))
+
+        let reason = self.api.object_error("make a server-side copy to", key, response);
+        match (response.status, list::error_code(&response.body).as_str()) {
+            // An object has changed or is archived, so the node has nothing to copy either.
+            (412, _) | (_, "InvalidObjectState" | "NoSuchKey") => {}
+            (400 | 403 | 405 | 501, _) => self.destination.stop_copies(reason),
+            _ => self.destination.note_fallback(reason),
+        }
+        None
     }
 
     fn copy_parts(
@@ -74,15 +76,9 @@ impl S3 {
         let part_size = PART_SIZE.max(source.size.div_ceil(u64::from(LABEL_PART - 1)));
         let count = u32::try_from(source.size.div_ceil(part_size)).expect("the part count is bounded");
         let upload = Upload::begin(self, source, part_size, existing)?;
-        let copy = PartCopy { upload, from, size: source.size, part_size, count, next: AtomicU32::new(0) };
-        let is_complete = thread::scope(|scope| {
-            let workers: Vec<_> =
-                (0..count.min(CONCURRENT_PARTS)).map(|_| scope.spawn(|| copy.work())).collect();
-            workers.into_iter().try_fold(true, |all, worker| {
-                worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map(|done| all && done)
-            })
-        })?;
-        if is_complete {
+        let copy = PartCopy { upload, from, size: source.size, part_size };
+        let indexes: Vec<u32> = (0..count).collect();
+        if copy_concurrently(&indexes, |index| copy.copy(index))? {
             copy.upload.complete(count as usize).map(Some)
         } else {
             copy.upload.abort().map(|()| None)
@@ -97,27 +93,10 @@ struct PartCopy<'a> {
     from: &'a HeaderList,
     size: u64,
     part_size: u64,
-    count: u32,
-    /// The index of the next part that no thread has taken.
-    next: AtomicU32,
 }
 
 impl PartCopy<'_> {
-    /// Copies parts until none is left. Returns `false` if the service refuses one.
-    fn work(&self) -> Result<bool, Error> {
-        loop {
-            let index = self.next.fetch_add(1, Relaxed);
-            if index >= self.count {
-                return Ok(true);
-            }
-            let copied = if shutdown::is_requested() { Err(Error::stopped()) } else { self.copy(index) };
-            if copied != Ok(true) {
-                self.next.store(self.count, Relaxed);
-                return copied;
-            }
-        }
-    }
-
+    /// Copies a part unless the upload has it. Returns `false` if the service refuses.
     fn copy(&self, index: u32) -> Result<bool, Error> {
         let number = index + 1;
         let offset = u64::from(index) * self.part_size;
@@ -129,7 +108,7 @@ impl PartCopy<'_> {
         let request = self.upload.part_request(number).headers(self.from.clone());
         let store = self.upload.store;
         let response = store.api.send(&request.header("x-amz-copy-source-range", range))?;
-        let Some(etag) = store.copied_etag(&response) else { return Ok(false) };
+        let Some(etag) = store.copied_etag(&self.upload.key, &response) else { return Ok(false) };
         self.upload.add_part(Part { number, size, etag });
         Ok(true)
     }
