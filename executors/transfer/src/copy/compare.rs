@@ -195,7 +195,7 @@ impl Transfer<'_> {
             self.counts.done_files.fetch_add(share.files, Relaxed);
             self.add_progress(share.bytes);
             if self.is_in_shard(source) {
-                self.report_losses(source);
+                self.report_losses(&source.clone().without_tier());
             }
         }
     }

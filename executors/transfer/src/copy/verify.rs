@@ -97,7 +97,7 @@ impl Transfer<'_> {
         }
         let count = rejections.count();
         let named = rejections.examples();
-        let help = "to repair a file, delete it at the destination and run the transfer again";
+        let help = "to repair a file that differs, delete it at the destination and run the transfer again";
         let text = format!("{count} of the files at the destination failed verification:\n  {named}\n{help}");
         Err(Error::new(Kind::Rejected, text))
     }
@@ -232,6 +232,7 @@ impl Transfer<'_> {
         destination: &dyn Source,
     ) -> Result<(), Error> {
         let source = self.with_properties(source)?.ok_or_else(|| difference("the source has changed"))?;
+        let source = source.without_tier();
         self.report_losses(&source);
         if !source.properties.names(&source.path).is_empty() {
             let found = destination.properties(copied)?.unwrap_or_default();

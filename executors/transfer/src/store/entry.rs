@@ -109,6 +109,13 @@ impl Entry {
         self.file_mode().map(|mode| mode & 0o777 | owner)
     }
 
+    /// Returns the entry as it is compared with an existing copy. A tier is set when content is written, and
+    /// from then on the lifecycle rules of each side own it (ADR 184).
+    pub(crate) fn without_tier(mut self) -> Entry {
+        self.properties.tier = None;
+        self
+    }
+
     /// Returns a short hash of the size and version: 16 hexadecimal digits. Destinations store it to record
     /// which version of the source file they hold.
     pub fn fingerprint(&self) -> String {

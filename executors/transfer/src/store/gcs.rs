@@ -152,16 +152,6 @@ impl Sink for Gcs {
     }
 
     fn compare(&self, existing: &Entry, source: &Entry) -> Comparison {
-        // Lifecycle rules only make a copy colder. One without its class is written again, which either sets
-        // the class or reports that the bucket ignores it.
-        let wanted = &source.properties;
-        let found = &existing.properties;
-        if wanted.tier.is_some()
-            && found.tier.is_none()
-            && !self.destination.stored(source).properties.has_same_tier(found)
-        {
-            return Comparison::Different;
-        }
         self.destination.compare(&existing.copied_from, source)
     }
 

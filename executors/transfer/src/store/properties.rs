@@ -100,7 +100,7 @@ impl Properties {
     }
 
     /// Returns `true` if both have the same tier, in the terms of either store.
-    pub(super) fn has_same_tier(&self, other: &Properties) -> bool {
+    fn has_same_tier(&self, other: &Properties) -> bool {
         let names = [self, other].map(|properties| properties.tier.as_deref().unwrap_or(TIERS[0].s3));
         names[0] == names[1] || TIERS.iter().any(|tier| names.iter().all(|name| tier.has_name(name)))
     }

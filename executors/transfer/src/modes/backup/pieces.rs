@@ -160,6 +160,11 @@ impl Pieces {
         self.index_of(digest).map(|index| self.entry(index)).transpose()
     }
 
+    /// Returns `true` if the listing has the object in an archive tier.
+    pub(super) fn is_archived(&self, digest: Digest) -> Result<bool, Error> {
+        Ok(self.listed(digest)?.is_some_and(|file| file.properties.is_archived()))
+    }
+
     /// Stores a piece unless it is there already.
     pub(super) fn store(&self, bytes: &[u8]) -> Result<Digest, Error> {
         let piece = Piece { digest: Digest::of(bytes), length: bytes.len() as u64 };
@@ -198,7 +203,7 @@ impl Pieces {
     /// Reads a whole piece into `buffer`, which has its length, and checks its digest.
     ///
     /// # Errors
-    /// Returns [`Kind::Rejected`] if the object is missing or damaged.
+    /// Returns [`Kind::Rejected`] if the object is missing, damaged or archived.
     pub(super) fn read(&self, digest: Digest, buffer: &mut [u8]) -> Result<(), Error> {
         let path = digest.path();
         let fault = |cause| Error::new(Kind::Rejected, format!("objects/{path} {cause} in the backup"));

@@ -200,7 +200,17 @@ impl Directory {
 
     /// Fills `buffer` from `offset`. Returns `None` if the file has changed or been deleted.
     pub(super) fn read(&self, file: &Entry, offset: u64, buffer: &mut [u8]) -> Result<Option<()>, Error> {
-        if buffer.is_empty() { Ok(Some(())) } else { self.ends.source.read(file, offset, buffer) }
+        if buffer.is_empty() {
+            return Ok(Some(()));
+        }
+
+        match self.ends.source.read(file, offset, buffer) {
+            Err(error) if error.kind == Kind::Rejected && file.properties.is_archived() => {
+                let remedy = format!("exclude {} from the lifecycle rule that archives it", self.spec.from);
+                Err(Error { message: format!("{error}; {remedy}"), ..error })
+            }
+            read => read,
+        }
     }
 
     pub(super) fn put(

@@ -133,7 +133,8 @@ fn entry_of(Record { mut entry, digests }: Record) -> Entry {
         entry.kind = EntryKind::Unreadable { reason };
     }
     let modified = entry.modified.map(|time| time.to_string());
-    let attributes = serde_json::json!([entry.mode, entry.owner, modified, entry.properties]);
+    let properties = entry.clone().without_tier().properties;
+    let attributes = serde_json::json!([entry.mode, entry.owner, modified, properties]);
     entry.version = digests.iter().map(Digest::to_string).collect();
     entry.version.push_str(&super::short_hash(&attributes.to_string()));
     entry

@@ -76,7 +76,10 @@ pub(super) fn check_objects(
     let read = |(path, piece): (String, Piece)| {
         rate_limiter.acquire(piece.length)?;
         match pieces.read(piece.digest, &mut buffer_of(piece.length)) {
-            Err(error) if error.kind == Kind::Rejected => Ok(Some((format!("{path}: {error}"), piece))),
+            // An archived object cannot be checked, but must not be deleted as a damaged one would be.
+            Err(error) if error.kind == Kind::Rejected && !pieces.is_archived(piece.digest)? => {
+                Ok(Some((format!("{path}: {error}"), piece)))
+            }
             read => read.map(|()| None),
         }
     };

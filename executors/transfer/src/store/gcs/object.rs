@@ -56,7 +56,8 @@ pub(super) struct ContentHeaders {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Details {
-    updated: String,
+    /// When this generation was written. Unlike `updated`, it does not change with the storage class.
+    time_created: String,
     md5_hash: String,
     custom_time: String,
     temporary_hold: bool,
@@ -128,7 +129,7 @@ impl Object {
             unsupported: details.unsupported(),
             ..Properties::default()
         };
-        let modified = details.updated.parse().ok();
+        let modified = details.time_created.parse().ok();
         Entry { path: name, size, version, modified, copied_from, properties, ..Entry::default() }
     }
 }

@@ -51,7 +51,8 @@ pub(super) struct Refused {
 #[derive(Debug, Clone)]
 pub(in crate::store) struct Stored {
     pub(in crate::store) properties: Properties,
-    /// Identifies the source's version and these properties. It starts with the source's fingerprint.
+    /// Identifies the source's version and these properties, except for the tier. It starts with the source's
+    /// fingerprint.
     pub(in crate::store) origin: String,
     /// What the source has beyond these properties.
     pub(in crate::store) losses: Vec<Loss>,
@@ -89,13 +90,16 @@ impl PropertyRules {
         if !self.has_blob_types && std::mem::take(&mut properties.blob_type) != BlobType::Block {
             losses.push(Loss::Property(Property::BlobType));
         }
+        let digest = blake3::hash(&serde_json::to_vec(&properties).unwrap_or_default());
+        let origin = format!("{}-{}", source.fingerprint(), &digest.to_hex()[..16]);
+
+        // Lifecycle rules change the tier as an object ages, so it is no part of the origin.
         if let Some(tier) = &source.properties.tier {
             let equivalent = (self.tier)(tier).filter(|tier| !refused.tiers.contains(*tier));
             properties.tier = equivalent.map(str::to_owned);
             losses.extend(equivalent.is_none().then(|| Loss::Tier(tier.clone())));
         }
-        let digest = blake3::hash(&serde_json::to_vec(&properties).unwrap_or_default());
-        let origin = format!("{}-{}", source.fingerprint(), &digest.to_hex()[..16]);
+
         // What follows is derived from the name and the version, and so is no part of the origin.
         if properties.content_type.is_none() {
             // Some services would otherwise guess a type from the content.
