@@ -29,6 +29,8 @@ usage: cargo xtask COMMAND
       --step NAME            select only the steps whose name contains NAME, from any suite if none is named
       --install              install missing system packages with sudo (implied when running as root)
       --long                 run much larger versions of the tests; this takes hours
+  test-cloud TARGET          run the object store tests in your own account; TARGET is az, s3://BUCKET or
+                             gs://BUCKET, and docs/reference/stores.md lists the variables for credentials
   lint                       check the formatting, the dependency graph, clippy's lints and the web UI
   setup [--install] [SUITE]  prepare for running `cargo test` directly, and leave a Docker engine running
   setup --stop               stop that engine
@@ -69,6 +71,7 @@ fn run(arguments: &[&str]) -> Result<()> {
             Ok(())
         }
         ["test", rest @ ..] => test::run(rest),
+        ["test-cloud", rest @ ..] => test::cloud::run(rest),
         [test::RUN_STEP, name] => test::run_custom_step(name),
         ["lint"] => lint::run(),
         ["lint", ..] => bail!("`cargo xtask lint` takes no arguments"),

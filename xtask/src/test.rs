@@ -7,6 +7,7 @@
 //! [`suites`] defines what runs. The other modules in the diagram are the runner, and the rest are custom steps.
 
 pub(crate) mod alerts;
+pub(crate) mod cloud;
 mod counts;
 mod executables;
 mod history;

@@ -12,12 +12,15 @@ use proxy::Proxy;
 
 mod azure;
 mod between;
+mod cloud;
 mod gcs;
 mod proxy;
 mod s3;
 
 /// A size in bytes that takes two parts.
 const LARGE: usize = 9 << 20;
+/// What a transfer logs when it cannot make a server-side copy.
+const FALLBACK: &str = "data passes through this node";
 /// `hello`, compressed with gzip.
 const GZIP: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xcb\x48\xcd\xc9\xc9\x07\0\x86\xa6\x10\x36\x05\0\0\0";
 
@@ -25,6 +28,8 @@ const GZIP: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xcb\x48\xcd\xc9\xc9\x07\0\x86
 struct Fixture<'a> {
     store: &'a dyn ObjectStore,
     scheme: &'static str,
+    /// What `raw` is called in the account.
+    root: &'a str,
     workspace: Workspace,
     proxy: Proxy,
 }
@@ -37,20 +42,31 @@ macro_rules! cases {
 }
 use cases;
 
-/// The cases that are the same for every object store.
-const ANY_STORE: &[(&str, Case)] = cases![
+/// The cases that are the same for every object store, and need no proxy.
+const PORTABLE: &[(&str, Case)] = cases![
     replaces_object_with_older_file_of_same_size,
     downloads_object_replaced_within_a_second,
     keeps_time_and_mode_of_files,
     accepts_any_listing_order,
+    replaces_large_object,
+];
+
+/// The cases that are the same for Azure and S3, and watch the requests.
+const ANY_STORE: &[(&str, Case)] = cases![
     uploads_small_file_with_one_request,
     resumes_upload_after_kill,
+    copies_on_the_server_unless_forbidden,
 ];
 
 impl<'a> Fixture<'a> {
     fn new(scheme: &'static str, store: &'a dyn ObjectStore, server: &Server) -> Result<Fixture<'a>> {
-        let fixture =
-            Fixture { store, scheme, workspace: Workspace::new()?, proxy: Proxy::start(server.port)? };
+        let fixture = Fixture {
+            store,
+            scheme,
+            root: "raw",
+            workspace: Workspace::new()?,
+            proxy: Proxy::start(server.port)?,
+        };
         fixture.connect("lake", &store.connection())?;
         Ok(fixture)
     }
@@ -70,7 +86,8 @@ impl<'a> Fixture<'a> {
 
     /// Returns a spec, in which `$RAW` stands for the location of `raw`.
     fn spec(&self, from: &str, to: &str, options: &str) -> String {
-        format!("from {from}\nto {to}\n{options}").replace("$RAW", &format!("{}://lake/raw", self.scheme))
+        format!("from {from}\nto {to}\n{options}")
+            .replace("$RAW", &format!("{}://lake/{}", self.scheme, self.root))
     }
 
     /// Runs a transfer. The proxy then holds its requests.
@@ -112,6 +129,31 @@ fn ensure_headers(reply: &Reply, expected: &[&str]) -> Result<()> {
     Ok(())
 }
 
+fn ensure_no_fallback(run: &Run) -> Result<()> {
+    ensure!(!run.stderr.contains(FALLBACK), "{}", run.stderr);
+    Ok(())
+}
+
+fn replaces_large_object(fixture: &Fixture<'_>) -> Result<()> {
+    let content = random_bytes(LARGE);
+    fixture.workspace.write("parts", &content)?;
+    fixture.store.put("raw/parts-2", &[], b"old")?;
+    fixture.copy("parts", "$RAW/parts", "")?;
+    ensure_no_fallback(&fixture.copy("$RAW/parts", "$RAW/parts-2", "")?)?;
+    ensure!(fixture.store.get("raw/parts-2")?.body == content);
+    Ok(())
+}
+
+fn copies_on_the_server_unless_forbidden(fixture: &Fixture<'_>) -> Result<()> {
+    fixture.store.put("raw/near", &[], &random_bytes(1 << 20))?;
+    for (mode, uploads) in [("auto", 0), ("never", 1)] {
+        let run = fixture.copy("$RAW/near", &format!("$RAW/near-{mode}"), &format!("server_side {mode}"))?;
+        ensure_no_fallback(&run)?;
+        ensure!(fixture.proxy.large_requests() == uploads, "{:#?}", fixture.proxy.requests());
+    }
+    Ok(())
+}
+
 fn replaces_object_with_older_file_of_same_size(fixture: &Fixture<'_>) -> Result<()> {
     let yesterday = SystemTime::now() - Duration::from_secs(24 * 3600);
     for (dir, content) in [("v1/", "price=100"), ("v2/", "price=999")] {
@@ -129,10 +171,11 @@ fn replaces_object_with_older_file_of_same_size(fixture: &Fixture<'_>) -> Result
 fn downloads_object_replaced_within_a_second(fixture: &Fixture<'_>) -> Result<()> {
     for state in ["RUNNING", "SUCCESS"] {
         fixture.store.put("raw/job/state", &[], state.as_bytes())?;
-        fixture.copy("$RAW/job/", "job/", "")?;
+        // rclone, which writes to Google Cloud Storage, adds metadata whose loss is reported.
+        fixture.run("$RAW/job/", "job/", "")?.expect(0, "complete")?;
         ensure!(fixture.workspace.read("job/state")? == state.as_bytes());
     }
-    fixture.copy("$RAW/job/", "job/", "")?.expect_output("copied", 0).map(drop)
+    fixture.run("$RAW/job/", "job/", "")?.expect(0, "complete")?.expect_output("copied", 0).map(drop)
 }
 
 fn keeps_time_and_mode_of_files(fixture: &Fixture<'_>) -> Result<()> {

@@ -8,6 +8,9 @@ use anyhow::{Result, ensure};
 use super::{ANY_STORE, Case, Fixture, GZIP, LARGE, cases, ensure_headers};
 use crate::support::{Azurite, ObjectStore as _, random_bytes, stdout_of};
 
+mod server_side;
+mod tiers;
+
 /// The properties of a blob, as the headers of a download.
 pub(super) const PROPERTIES: [&str; 6] = [
     "Content-Type: text/html",
@@ -19,23 +22,31 @@ pub(super) const PROPERTIES: [&str; 6] = [
 ];
 const SERVER_SIDE: [&str; 2] = ["auto", "never"];
 
+pub(super) const PORTABLE: &[(&str, Case)] = cases![
+    keeps_properties,
+    copies_again_after_change_of_properties,
+    keeps_blob_types,
+    gives_large_blob_an_md5,
+    server_side::copies_any_name,
+    server_side::replaces_append_blob_through_the_node,
+    tiers::aging_is_no_change,
+    tiers::tier_is_set_with_the_content,
+    tiers::backup_survives_archiving_or_names_what_to_exclude,
+];
+
 #[test]
 fn copies_blobs_whole() -> Result<()> {
     let Some(azurite) = Azurite::start()? else { return Ok(()) };
     azurite.account().create("raw")?;
     let fixture = Fixture::new("az", azurite.account(), &azurite.server)?;
     let own: &[(&str, Case)] = cases![
-        keeps_properties,
-        copies_again_after_change_of_properties,
-        keeps_blob_types,
-        gives_large_blob_an_md5,
         skips_only_empty_directory_markers,
         takes_over_unfinished_upload_only_on_request,
         rejects_only_the_invalid_name,
         signs_metadata_in_the_order_of_the_service,
         mirror_continues_after_a_protected_blob,
     ];
-    fixture.check(&[ANY_STORE, own].concat())
+    fixture.check(&[ANY_STORE, own, server_side::WITH_FAULTS].concat())
 }
 
 /// Uploads a blob with [`PROPERTIES`], a tag and a tier.
@@ -63,7 +74,6 @@ pub(super) fn ensure_md5(fixture: &Fixture<'_>, file: &Path, path: &str) -> Resu
     Ok(())
 }
 
-/// Azurite fails to copy some blobs with the encoding `gzip`, so this also covers the fallback to an ordinary copy.
 fn keeps_properties(fixture: &Fixture<'_>) -> Result<()> {
     let large = random_bytes(LARGE);
     let blobs = [("index.html", GZIP), ("empty", &[]), ("large", &large)];
@@ -74,7 +84,6 @@ fn keeps_properties(fixture: &Fixture<'_>) -> Result<()> {
         let to = format!("$RAW/site-{mode}/");
         let options = format!("server_side {mode}\nverify read_back");
         fixture.copy("$RAW/site/", &to, &options)?;
-        ensure!(mode == "auto" || fixture.proxy.large_requests() > 0);
         for (name, body) in blobs {
             ensure_properties(fixture, &format!("raw/site-{mode}/{name}"), body)?;
         }
@@ -93,7 +102,7 @@ fn keeps_properties(fixture: &Fixture<'_>) -> Result<()> {
 fn copies_again_after_change_of_properties(fixture: &Fixture<'_>) -> Result<()> {
     put_with_properties(fixture, "raw/tagged/a", GZIP)?;
     fixture.copy("$RAW/tagged/", "$RAW/tagged-2/", "")?;
-    // Neither change affects the ETag.
+    // This does not affect the ETag.
     let tags = b"<Tags><TagSet><Tag><Key>class</Key><Value>public</Value></Tag></TagSet></Tags>";
     fixture
         .store
@@ -101,12 +110,7 @@ fn copies_again_after_change_of_properties(fixture: &Fixture<'_>) -> Result<()> 
         .ensure_success()?;
     fixture.copy("$RAW/tagged/", "$RAW/tagged-2/", "")?;
     ensure!(fixture.store.get("raw/tagged-2/a?comp=tags")?.text().contains("public"));
-    fixture
-        .store
-        .request("PUT", "raw/tagged/a?comp=tier", &["x-ms-access-tier: Hot"], &[])?
-        .ensure_success()?;
-    fixture.copy("$RAW/tagged/", "$RAW/tagged-2/", "")?;
-    ensure_headers(&fixture.store.request("HEAD", "raw/tagged-2/a", &[], &[])?, &["x-ms-access-tier: Hot"])
+    Ok(())
 }
 
 fn keeps_blob_types(fixture: &Fixture<'_>) -> Result<()> {

@@ -135,9 +135,9 @@ fn storage_class_that_the_service_ignores_is_reported() -> Result<()> {
     let Some((gcs, workspace)) = start()? else { return Ok(()) };
     // The emulator ignores the class of an object that is assembled from parts, as Autoclass does for all.
     gcs.insert(&json!({ "name": "d/large", "storageClass": "ARCHIVE" }), &random_bytes(LARGE))?;
-    for _ in 0..2 {
-        workspace.run(WITHIN)?.expect(0, "tier ARCHIVE")?;
-    }
+    workspace.run(WITHIN)?.expect(0, "tier ARCHIVE")?;
+    // The source is now colder than its copy, as after a lifecycle rule has moved it.
+    workspace.run(WITHIN)?.expect(0, "complete")?.expect_output("copied", 0)?.expect_output("altered", 0)?;
     ensure!(content(&gcs, "copy/large")? == random_bytes(LARGE));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! An HTTP proxy that records the traffic between a transfer and a server.
+//! An HTTP proxy that records the traffic between a transfer and a server, and can answer in its place.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -10,6 +10,8 @@ use anyhow::Result;
 /// A request with a body of at least this many bytes is large.
 const LARGE_BODY: usize = 1 << 20;
 
+type Interceptor = Box<dyn FnMut(&str) -> Option<String> + Send>;
+
 #[derive(Default)]
 struct Traffic {
     /// The first line of each request.
@@ -17,6 +19,7 @@ struct Traffic {
     large_requests: usize,
     /// The number of large requests that reach the server, if it is limited.
     max_large_requests: Option<usize>,
+    interceptor: Option<Interceptor>,
 }
 
 #[derive(Clone)]
@@ -58,6 +61,12 @@ impl Proxy {
         self.traffic().max_large_requests = Some(count);
     }
 
+    /// Calls `answer` with the head of each request, until the next reset. If it returns a response, the request
+    /// does not reach the server. An empty response leaves the client waiting.
+    pub(super) fn intercept(&self, answer: impl FnMut(&str) -> Option<String> + Send + 'static) {
+        self.traffic().interceptor = Some(Box::new(answer));
+    }
+
     pub(super) fn requests(&self) -> Vec<String> {
         self.traffic().requests.clone()
     }
@@ -95,7 +104,12 @@ impl Proxy {
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
             let mut body = vec![0; length.unwrap_or("0").parse()?];
             client.read_exact(&mut body)?;
-            if self.record(line, body.len() >= LARGE_BODY) {
+
+            let answer = self.traffic().interceptor.as_mut().and_then(|answer| answer(&head));
+            let may_pass = self.record(line, body.len() >= LARGE_BODY);
+            if let Some(response) = answer {
+                client.get_mut().write_all(response.as_bytes())?;
+            } else if may_pass {
                 server.write_all(&[head.as_bytes(), &body].concat())?;
             }
         }

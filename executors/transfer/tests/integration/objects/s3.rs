@@ -17,6 +17,13 @@ const PROPERTIES: [&str; 7] = [
     "x-amz-storage-class: STANDARD_IA",
 ];
 
+pub(super) const PORTABLE: &[(&str, Case)] = cases![
+    keeps_properties,
+    copies_again_after_change_of_properties,
+    copies_large_object_in_parts_on_the_server,
+    ignores_change_of_storage_class,
+];
+
 #[test]
 fn copies_objects_whole() -> Result<()> {
     let identity = |name: &str| json!({ "name": name, "credentials": [{ "accessKey": name, "secretKey": SeaweedFs::SECRET_KEY }], "actions": [name] });
@@ -27,9 +34,6 @@ fn copies_objects_whole() -> Result<()> {
         fixture.connect(&name.to_lowercase(), &connection)?;
     }
     let own: &[(&str, Case)] = cases![
-        keeps_properties,
-        copies_again_after_change_of_properties,
-        copies_large_object_in_parts_on_the_server,
         keeps_control_characters_in_names,
         does_not_resume_upload_of_another_version,
         needs_only_read_or_write_permission,
@@ -61,7 +65,6 @@ fn keeps_properties(fixture: &Fixture<'_>) -> Result<()> {
     for mode in ["auto", "never"] {
         let to = format!("$RAW/site-{mode}/");
         fixture.copy("$RAW/site/", &to, &format!("server_side {mode}\nverify read_back"))?;
-        ensure!((fixture.proxy.large_requests() == 0) == (mode == "auto"));
         for (name, body) in objects {
             ensure_properties(fixture, &format!("raw/site-{mode}/{name}"), body)?;
         }
@@ -89,8 +92,21 @@ fn copies_large_object_in_parts_on_the_server(fixture: &Fixture<'_>) -> Result<(
     let content = random_bytes(33 << 20);
     put_with_properties(fixture, "raw/huge", &content)?;
     fixture.copy("$RAW/huge", "$RAW/huge-2", "")?;
-    ensure!(fixture.proxy.large_requests() == 0 && fixture.proxy.count("partNumber=2") == 1);
+    // A node would have uploaded parts of 8 MiB.
+    ensure_headers(
+        &fixture.store.request("HEAD", "raw/huge-2", &[], &[])?,
+        &["x-amz-meta-berth-part: 33554432"],
+    )?;
     ensure_properties(fixture, "raw/huge-2", &content)
+}
+
+fn ignores_change_of_storage_class(fixture: &Fixture<'_>) -> Result<()> {
+    // The same content has the same ETag, as after a transition.
+    for (class, copied) in [("STANDARD", 1), ("STANDARD_IA", 0), ("GLACIER", 0)] {
+        fixture.store.put("raw/aging/x", &[&format!("x-amz-storage-class: {class}")], b"1")?;
+        fixture.copy("$RAW/aging/", "$RAW/aged/", "exact true")?.expect_output("copied", copied)?;
+    }
+    Ok(())
 }
 
 fn keeps_control_characters_in_names(fixture: &Fixture<'_>) -> Result<()> {

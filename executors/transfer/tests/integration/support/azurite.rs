@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use berth_test_support::{free_port, require_variable};
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use super::{ObjectStore, Server};
 
 const ACCOUNTS: [&str; 2] = ["acme", "other"];
-const VERSION: &str = "2021-08-06";
+pub(super) const VERSION: &str = "2021-12-02";
 const SAS_EXPIRY: &str = "2099-01-01T00:00:00Z";
 
 #[derive(Default)]
@@ -62,7 +62,8 @@ impl Azurite {
         let port = free_port();
         let scheme = if options.arguments.contains(&"--cert") { "https" } else { "http" };
         let accounts = ACCOUNTS.map(|name| AzureAccount {
-            name,
+            name: name.to_owned(),
+            key: format!("the key of {name}").into_bytes(),
             kind,
             endpoint: format!("{scheme}://127.0.0.1:{port}/{name}"),
         });
@@ -86,20 +87,27 @@ impl Azurite {
 }
 
 pub(crate) struct AzureAccount {
-    pub(crate) name: &'static str,
+    pub(crate) name: String,
+    key: Vec<u8>,
     kind: &'static str,
     /// The URL of the account, without a trailing slash.
     pub(crate) endpoint: String,
 }
 
 impl AzureAccount {
-    /// Returns the account key, in Base64.
-    pub(crate) fn key(&self) -> String {
-        BASE64.encode(self.key_bytes())
+    /// Describes the blob service of an existing account. `key` is in Base64.
+    pub(super) fn new(name: &str, key: &str, endpoint: &str) -> Result<AzureAccount> {
+        Ok(AzureAccount {
+            name: name.to_owned(),
+            key: BASE64.decode(key).context("the account key is not Base64")?,
+            kind: "az",
+            endpoint: endpoint.trim_end_matches('/').to_owned(),
+        })
     }
 
-    fn key_bytes(&self) -> Vec<u8> {
-        format!("the key of {}", self.name).into_bytes()
+    /// Returns the account key, in Base64.
+    pub(crate) fn key(&self) -> String {
+        BASE64.encode(&self.key)
     }
 
     /// Returns the text of a connection whose secret is a key or a SAS token.
@@ -129,7 +137,7 @@ impl AzureAccount {
     }
 
     fn sign(&self, fields: &str) -> String {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.key_bytes());
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.key);
         let signature = BASE64.encode(hmac::sign(&key, fields.as_bytes()));
         format!("sv={VERSION}&se={SAS_EXPIRY}&sig={}", utf8_percent_encode(&signature, NON_ALPHANUMERIC))
     }
@@ -151,7 +159,7 @@ impl ObjectStore for AzureAccount {
     fn rclone_settings(&self) -> Vec<(&'static str, String)> {
         vec![
             ("TYPE", "azureblob".to_owned()),
-            ("ACCOUNT", self.name.to_owned()),
+            ("ACCOUNT", self.name.clone()),
             ("KEY", self.key()),
             ("ENDPOINT", self.endpoint.clone()),
         ]

@@ -50,6 +50,16 @@ pub(crate) trait ObjectStore {
     /// Returns the settings of an rclone remote, with uppercase names.
     fn rclone_settings(&self) -> Vec<(&'static str, String)>;
 
+    /// Returns what rclone receives in place of an argument.
+    fn rclone_argument(&self, argument: &str) -> String {
+        argument.to_owned()
+    }
+
+    /// Returns `true` if the tests have started the server, so that its certificate need not be verified.
+    fn is_emulator(&self) -> bool {
+        true
+    }
+
     /// Creates a container or bucket.
     fn create(&self, name: &str) -> Result<()>;
 
@@ -64,7 +74,8 @@ pub(crate) trait ObjectStore {
     fn request(&self, method: &str, path: &str, headers: &[&str], body: &[u8]) -> Result<Reply> {
         let dir = tempfile::tempdir()?;
         let mut curl = self.curl(path);
-        curl.current_dir(&dir).args(["-sS", "--insecure", "--path-as-is", "-D", "-", "-o", "response"]);
+        curl.current_dir(&dir).args(["-sS", "--path-as-is", "-D", "-", "-o", "response"]);
+        curl.args(self.is_emulator().then_some("--insecure"));
         curl.args(if method == "HEAD" { vec!["--head"] } else { vec!["-X", method] });
         if matches!(method, "PUT" | "POST") {
             fs::write(dir.path().join("request"), body)?;
@@ -92,7 +103,8 @@ pub(crate) trait ObjectStore {
         for (name, value) in self.rclone_settings() {
             command.env(format!("RCLONE_CONFIG_STORE_{name}"), value);
         }
-        command.env_remove("AWS_CA_BUNDLE").args(["--config=", "--retries=1", "--no-check-certificate"]);
-        stdout_of(command.args(arguments))
+        command.env_remove("AWS_CA_BUNDLE").args(["--config=", "--retries=1"]);
+        command.args(self.is_emulator().then_some("--no-check-certificate"));
+        stdout_of(command.args(arguments.iter().map(|argument| self.rclone_argument(argument))))
     }
 }

@@ -1,0 +1,212 @@
+//! Server-side copies. The proxy stands in for what Azure does and Azurite does not.
+
+use std::process::Stdio;
+
+use anyhow::{Result, ensure};
+use jiff::Timestamp;
+use serde_json::json;
+
+use crate::objects::{Case, FALLBACK, Fixture, LARGE, cases, ensure_headers, ensure_no_fallback};
+use crate::support::{Run, random_bytes, wait_for};
+
+pub(super) const WITH_FAULTS: &[(&str, Case)] = cases![
+    killed_copy_keeps_old_content_and_resumes,
+    unfinished_source_fails,
+    interrupted_append_blob_is_no_source,
+    refusal_is_explained_once,
+    later_block_is_retried,
+    passes_token_of_source,
+    uses_api_version_with_cold_tier,
+];
+
+const COPY_SOURCE: &str = "x-ms-copy-source: ";
+const SECOND_BLOCK: &str = "x-ms-source-range: bytes=8388608-";
+
+fn success(body: &str) -> String {
+    format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+}
+
+fn failure(status: u16, code: &str) -> String {
+    format!("HTTP/1.1 {status} Error\r\nx-ms-error-code: {code}\r\ncontent-length: 0\r\n\r\n")
+}
+
+/// Returns a response to List Blobs with one blob.
+fn listing(name: &str, size: u64, copy_status: &str) -> String {
+    success(&format!(
+        "<EnumerationResults><Blobs><Blob><Name>{name}</Name><Properties><Etag>0x8D</Etag>\
+         <Content-Length>{size}</Content-Length><CopyStatus>{copy_status}</CopyStatus></Properties></Blob>\
+         </Blobs></EnumerationResults>"
+    ))
+}
+
+/// Runs a spec while the proxy gives the responses that `answer` returns.
+fn run_with(
+    fixture: &Fixture<'_>,
+    spec: &str,
+    answer: impl FnMut(&str) -> Option<String> + Send + 'static,
+) -> Result<Run> {
+    fixture.proxy.reset();
+    fixture.proxy.intercept(answer);
+    fixture.workspace.run(spec)
+}
+
+fn put_append_blob(fixture: &Fixture<'_>, path: &str, body: &[u8]) -> Result<()> {
+    fixture.store.request("PUT", path, &["x-ms-blob-type: AppendBlob"], &[])?.ensure_success()?;
+    fixture.store.request("PUT", &format!("{path}?comp=appendblock"), &[], body)?.ensure_success().map(drop)
+}
+
+pub(super) fn copies_any_name(fixture: &Fixture<'_>) -> Result<()> {
+    let name = "a%20b%2B%C3%BC%26%3F%23";
+    fixture.store.put(&format!("raw/escaped/{name}"), &[], b"1")?;
+    ensure_no_fallback(&fixture.copy("$RAW/escaped/", "$RAW/escaped-2/", "")?)?;
+    ensure!(fixture.store.get(&format!("raw/escaped-2/{name}"))?.text() == "1");
+    Ok(())
+}
+
+pub(super) fn replaces_append_blob_through_the_node(fixture: &Fixture<'_>) -> Result<()> {
+    for (content, is_new) in [("first", true), ("second", false)] {
+        put_append_blob(fixture, "raw/journal", content.as_bytes())?;
+        let run = fixture.copy("$RAW/journal", "$RAW/journal-2", "exact true")?;
+        ensure!(run.stderr.contains(FALLBACK) != is_new, "{run:#?}");
+
+        let copy = fixture.store.get("raw/journal-2")?;
+        ensure!(
+            copy.text() == content && (copy.header("x-ms-copy-status") == "success") == is_new,
+            "{copy:?}"
+        );
+    }
+    Ok(())
+}
+
+/// Starts a copy of `raw/moved` over other content, and kills it while it waits for its second block.
+fn kill_during_copy(fixture: &Fixture<'_>, name: &str) -> Result<()> {
+    let path = format!("raw/{name}");
+    fixture.store.put(&path, &[], b"good")?;
+    fixture.proxy.reset();
+    fixture.proxy.intercept(|head| head.contains(SECOND_BLOCK).then(String::new));
+
+    let spec = fixture.spec("$RAW/moved", &format!("$RAW/{name}"), "");
+    let mut child = fixture.workspace.command(&spec)?.stderr(Stdio::null()).spawn()?;
+    let reached = wait_for("the second block", || {
+        (fixture.proxy.count("blockid=") == 2 || !matches!(child.try_wait(), Ok(None))).then_some(())
+    });
+    child.kill()?;
+    child.wait()?;
+
+    ensure!(fixture.store.get(&path)?.body == b"good");
+    reached
+}
+
+fn killed_copy_keeps_old_content_and_resumes(fixture: &Fixture<'_>) -> Result<()> {
+    let content = random_bytes(LARGE);
+    fixture.store.put("raw/moved", &[], &content)?;
+    kill_during_copy(fixture, "resumed")?;
+    fixture.copy("$RAW/moved", "$RAW/resumed", "")?;
+    ensure!(fixture.proxy.count("blockid=") == 1 && fixture.proxy.large_requests() == 0);
+    ensure!(fixture.store.get("raw/resumed")?.body == content);
+
+    // The node does not adopt a block whose hash it does not know.
+    kill_during_copy(fixture, "uploaded")?;
+    fixture.copy("$RAW/moved", "$RAW/uploaded", "server_side never")?;
+    let digest = format!("x-ms-meta-berth_blake3: {}", blake3::hash(&content));
+    ensure_headers(&fixture.store.request("HEAD", "raw/uploaded", &[], &[])?, &[&digest])?;
+
+    // A block of another version is not reused.
+    kill_during_copy(fixture, "restarted")?;
+    let changed = vec![7; LARGE];
+    fixture.store.put("raw/moved", &[], &changed)?;
+    fixture.copy("$RAW/moved", "$RAW/restarted", "")?;
+    ensure!(fixture.store.get("raw/restarted")?.body == changed);
+    Ok(())
+}
+
+fn unfinished_source_fails(fixture: &Fixture<'_>) -> Result<()> {
+    fixture.store.put("raw/intact/x", &[], b"good")?;
+    let spec = fixture.spec("$RAW/broken/", "$RAW/intact/", "mirror 100");
+    let run = |status: &'static str| {
+        run_with(fixture, &spec, move |head| {
+            head.contains("prefix=broken").then(|| listing("broken/x", 0, status))
+        })
+    };
+    for status in ["pending", "aborted", "failed"] {
+        run(status)?.expect(79, "cannot read x: a copy to it")?;
+        ensure!(fixture.store.get("raw/intact/x")?.text() == "good", "{status}");
+    }
+
+    run("success")?.expect(0, "complete")?;
+    ensure!(fixture.store.get("raw/intact/x")?.body.is_empty());
+    Ok(())
+}
+
+fn interrupted_append_blob_is_no_source(fixture: &Fixture<'_>) -> Result<()> {
+    put_append_blob(fixture, "raw/hop-1", b"line")?;
+    let spec = fixture.spec("$RAW/hop-1", "$RAW/hop-2", "server_side never");
+    let refuse = |head: &str| head.contains("comp=appendblock").then(|| failure(412, "LeaseIdMissing"));
+    run_with(fixture, &spec, refuse)?.expect(79, "LeaseIdMissing")?;
+    fixture.run("$RAW/hop-2", "$RAW/hop-3", "")?.expect(79, "never finished")?;
+
+    fixture.copy("$RAW/hop-1", "$RAW/hop-2", "")?;
+    fixture.copy("$RAW/hop-2", "$RAW/hop-3", "")?;
+    ensure!(fixture.store.get("raw/hop-3")?.text() == "line");
+    Ok(())
+}
+
+fn refusal_is_explained_once(fixture: &Fixture<'_>) -> Result<()> {
+    for name in ["a", "b"] {
+        fixture.store.put(&format!("raw/walled/{name}"), &[], name.as_bytes())?;
+    }
+
+    // Only a refusal that concerns all blobs stops further attempts.
+    for (status, attempts) in [(403, 1), (500, 2)] {
+        let spec = fixture.spec("$RAW/walled/", &format!("$RAW/walled-{status}/"), "exact true\nat_once 1");
+        let refuse =
+            move |head: &str| head.contains(COPY_SOURCE).then(|| failure(status, "CannotVerifyCopySource"));
+        let run = run_with(fixture, &spec, refuse)?.expect(0, "CannotVerifyCopySource")?;
+
+        ensure!(run.stderr.matches(FALLBACK).count() == 1 && !run.stderr.contains("sig="), "{run:#?}");
+        ensure!(fixture.proxy.count("blockid=") == attempts, "{:#?}", fixture.proxy.requests());
+        ensure!(fixture.store.get(&format!("raw/walled-{status}/b"))?.text() == "b");
+    }
+    Ok(())
+}
+
+fn later_block_is_retried(fixture: &Fixture<'_>) -> Result<()> {
+    fixture.store.put("raw/retried", &[], &random_bytes(LARGE))?;
+    let mut error = Some(failure(500, "InternalError"));
+    let fail_once = move |head: &str| if head.contains(SECOND_BLOCK) { error.take() } else { None };
+    run_with(fixture, &fixture.spec("$RAW/retried", "$RAW/retried-2", ""), fail_once)?
+        .expect(0, "complete")?;
+    ensure!(fixture.proxy.count("blockid=") == 3 && fixture.proxy.large_requests() == 0);
+    Ok(())
+}
+
+fn passes_token_of_source(fixture: &Fixture<'_>) -> Result<()> {
+    let connection = fixture.store.connection();
+    let (settings, _key) = connection.split_once("\n\n").unwrap_or_default();
+    fixture.connect("entra", &format!("{settings}\nauth=node\nidentity=reader\ntls=disable\n\n"))?;
+    let token = json!({ "bearer": "t0ken", "expires_at_ms": Timestamp::now().as_millisecond() + 3_600_000 });
+    fixture.workspace.write("spec/entra.token", token.to_string())?;
+
+    // Azurite ignores this header, so the source and its copy exist only in the proxy's answers.
+    let answer = |head: &str| {
+        if head.contains("prefix=private") {
+            return Some(listing("private/x", 1, "success"));
+        }
+        let is_authorized = head.contains("x-ms-copy-source-authorization: Bearer t0ken\r\n");
+        (is_authorized || head.contains("comp=blocklist")).then(|| success(""))
+    };
+    let spec = fixture.spec("az://entra/raw/private/", "$RAW/shared/", "verify none");
+    ensure_no_fallback(&run_with(fixture, &spec, answer)?.expect(0, "1 copied")?)
+}
+
+fn uses_api_version_with_cold_tier(fixture: &Fixture<'_>) -> Result<()> {
+    const COLD: &str = "x-ms-access-tier: Cold";
+    fixture.store.put("raw/chilled", &[COLD], b"1")?;
+    let refuse = |head: &str| {
+        let version = head.lines().find_map(|line| line.strip_prefix("x-ms-version: "));
+        (head.contains(COLD) && version < Some("2021-12-02")).then(|| failure(400, "InvalidHeaderValue"))
+    };
+    run_with(fixture, &fixture.spec("$RAW/chilled", "$RAW/chilled-2", "exact true"), refuse)?
+        .expect(0, "complete")?;
+    ensure_headers(&fixture.store.request("HEAD", "raw/chilled-2", &[], &[])?, &[COLD])
+}

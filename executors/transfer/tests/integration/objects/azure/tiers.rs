@@ -1,0 +1,70 @@
+//! What lifecycle rules do to the blobs of a transfer or a backup.
+
+use anyhow::{Result, ensure};
+
+use crate::objects::{Fixture, ensure_headers};
+
+fn set_tier(fixture: &Fixture<'_>, path: &str, tier: &str) -> Result<()> {
+    let header = format!("x-ms-access-tier: {tier}");
+    fixture.store.request("PUT", &format!("{path}?comp=tier"), &[&header], &[])?.ensure_success().map(drop)
+}
+
+fn archive_all(fixture: &Fixture<'_>, dir: &str) -> Result<()> {
+    let names = fixture.store.rclone(&["lsf", "--recursive", "--files-only", &format!("store:{dir}")])?;
+    ensure!(!names.is_empty(), "{dir} is empty");
+    names.lines().try_for_each(|name| set_tier(fixture, &format!("{dir}/{name}"), "Archive"))
+}
+
+pub(super) fn aging_is_no_change(fixture: &Fixture<'_>) -> Result<()> {
+    let copy = |options: &str, copied: u32| -> Result<()> {
+        for to in ["$RAW/aged/", "aged/"] {
+            fixture.copy("$RAW/aging/", to, options)?.expect_output("copied", copied)?;
+        }
+        Ok(())
+    };
+    fixture.store.put("raw/aging/x", &[], b"1")?;
+    copy("", 1)?;
+
+    set_tier(fixture, "raw/aging/x", "Cool")?;
+    copy("exact true\nverify read_back", 0)?;
+
+    for path in ["raw/aging/x", "raw/aged/x"] {
+        set_tier(fixture, path, "Archive")?;
+        fixture.store.put("raw/aged/surplus", &[], b"2")?;
+        copy("exact true\nmirror 100", 0)?;
+        ensure!(fixture.store.request("HEAD", "raw/aged/surplus", &[], &[])?.status == 404);
+    }
+
+    // An archived blob without a current copy fails, and leaves what is there.
+    fixture.store.put("raw/outdated/x", &[], b"0")?;
+    fixture.run("$RAW/aging/", "$RAW/outdated/", "")?.expect(79, "BlobArchived")?;
+    ensure!(fixture.store.get("raw/outdated/x")?.text() == "0");
+    Ok(())
+}
+
+pub(super) fn tier_is_set_with_the_content(fixture: &Fixture<'_>) -> Result<()> {
+    for header in ["x-ms-access-tier: Cool", "x-ms-access-tier: Cold"] {
+        fixture.store.put("raw/cold", &[header], header.as_bytes())?;
+        fixture.copy("$RAW/cold", "$RAW/cold-2", "")?.expect_output("copied", 1)?;
+        ensure_headers(&fixture.store.request("HEAD", "raw/cold-2", &[], &[])?, &[header])?;
+    }
+    fixture.run("$RAW/cold", "cold", "")?.expect(0, "does not keep its tier").map(drop)
+}
+
+pub(super) fn backup_survives_archiving_or_names_what_to_exclude(fixture: &Fixture<'_>) -> Result<()> {
+    let back_up = |options: &str| fixture.run("$RAW/kept/", "$RAW/bk/", &format!("generations 2\n{options}"));
+    fixture.store.put("raw/kept/x", &[], b"1")?;
+    back_up("")?.expect(0, "complete")?;
+
+    // The restore fails only if reading back has not replaced the object as a damaged one.
+    archive_all(fixture, "raw/bk/objects")?;
+    let advice = "/bk/objects/ from the lifecycle rule";
+    back_up("verify read_back")?.expect(79, advice)?;
+    fixture.run("$RAW/bk/", "restored/", "restore latest")?.expect(79, advice)?;
+
+    archive_all(fixture, "raw/kept")?;
+    back_up("")?.expect(0, "complete")?.expect_output("copied", 0)?;
+
+    archive_all(fixture, "raw/bk/generations")?;
+    back_up("")?.expect(79, "/bk/generations/ from the lifecycle rule").map(drop)
+}
