@@ -72,7 +72,7 @@ impl Session {
                 },
             },
         };
-        let timeout = self.global.timeout.map(DurationArg::get);
+        let timeout = self.global.request_timeout.map(DurationArg::get);
         let deadline = timeout.unwrap_or(DEFAULT_TIMEOUT);
         let config = Config::new(cache::last_server_first(servers)).deadline(deadline);
         let token = self.global.token().or(token);
@@ -124,5 +124,15 @@ mod tests {
         assert!(cli.global.output().is_json());
         let cli = Cli::parse_from(["berth", "node", "list", "--server", "a:1", "--server", "b:2"]);
         assert_eq!(cli.global.server, ["a:1", "b:2"]);
+    }
+
+    #[test]
+    fn timeout_limits_a_wait_and_not_each_request() {
+        let parse = |line: &str| Cli::try_parse_from(format!("berth {line} 20s").split(' '));
+        for command in ["run wait nightly", "batch wait 3", "service wait web", "node drain a --wait"] {
+            assert!(parse(&format!("{command} --timeout")).unwrap().global.request_timeout.is_none());
+            assert!(parse(&format!("{command} --request-timeout")).unwrap().global.request_timeout.is_some());
+        }
+        assert!(parse("node list --timeout").is_err());
     }
 }

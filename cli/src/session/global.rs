@@ -34,7 +34,7 @@ pub(crate) struct Global {
     /// Timeout for each request, including retries across servers [default: 15s, or 2s if no server is
     /// listening]
     #[arg(long, help_heading = HEADING, global = true, value_name = "DURATION")]
-    pub(crate) timeout: Option<DurationArg>,
+    pub(crate) request_timeout: Option<DurationArg>,
 }
 
 impl Global {

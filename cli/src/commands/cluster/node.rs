@@ -62,7 +62,7 @@ pub(crate) enum Node {
         wait: bool,
         /// With --wait, exit with code 8 after this long; the drain continues
         #[arg(long, requires = "wait", value_name = "DURATION")]
-        wait_timeout: Option<DurationArg>,
+        timeout: Option<DurationArg>,
     },
     /// Mark a node as schedulable again
     #[command(visible_alias = "uncordon")]
@@ -135,7 +135,7 @@ impl Node {
                 warn_about_volumes(session, &client, &name).await;
                 print_status(session, &client.node(&name).await?)
             }
-            Node::Drain { name, deadline, force, wait, wait_timeout } => {
+            Node::Drain { name, deadline, force, wait, timeout } => {
                 let deadline = deadline.map(DurationArg::get);
                 if force {
                     client.force_drain(&name, deadline.unwrap_or_default()).await?;
@@ -144,7 +144,7 @@ impl Node {
                 }
                 warn_about_volumes(session, &client, &name).await;
                 if wait {
-                    return Box::pin(wait_until_drained(session, &client, &name, wait_timeout)).await;
+                    return Box::pin(wait_until_drained(session, &client, &name, timeout)).await;
                 }
                 print_status(session, &client.node(&name).await?)
             }

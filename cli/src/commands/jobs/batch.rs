@@ -46,7 +46,7 @@ pub(crate) enum Batch {
         batch: BatchArg,
         /// Exit with code 8 after this long; the batch continues
         #[arg(long, value_name = "DURATION")]
-        wait_timeout: Option<DurationArg>,
+        timeout: Option<DurationArg>,
     },
     /// Pause a batch; active runs continue, but no new ones start
     Pause(BatchArg),
@@ -92,7 +92,7 @@ pub(crate) struct WaitArgs {
     wait: bool,
     /// With --wait, exit with code 8 after this long; the batch continues
     #[arg(long, requires = "wait", value_name = "DURATION")]
-    wait_timeout: Option<DurationArg>,
+    timeout: Option<DurationArg>,
 }
 
 impl Batch {
@@ -107,7 +107,7 @@ impl Batch {
                 return session.output.data(|| view::list(&batches, units::now_ms()), json);
             }
             Batch::Show(batch) => (batch.id, None, WaitArgs::default()),
-            Batch::Wait { batch, wait_timeout } => (batch.id, None, WaitArgs { wait: true, wait_timeout }),
+            Batch::Wait { batch, timeout } => (batch.id, None, WaitArgs { wait: true, timeout }),
             Batch::Pause(batch) => (batch.id, Some(BatchAction::Pause), WaitArgs::default()),
             Batch::Resume { batch, wait } => (batch.id, Some(BatchAction::Resume), wait),
             Batch::Cancel(batch) => (batch.id, Some(BatchAction::Cancel), WaitArgs::default()),
@@ -128,7 +128,7 @@ impl WaitArgs {
         client: &Client,
         mut batch: BatchView,
     ) -> Result<Exit, Failure> {
-        let deadline = self.wait_timeout.map(|limit| Instant::now() + limit.get());
+        let deadline = self.timeout.map(|limit| Instant::now() + limit.get());
         let mut last_progress = String::new();
         let exit = loop {
             match batch.state.as_str() {

@@ -52,7 +52,7 @@ pub(crate) enum Run {
         run: RunArg,
         /// Exit with code 8 after this long; the run continues
         #[arg(long, value_name = "DURATION")]
-        wait_timeout: Option<DurationArg>,
+        timeout: Option<DurationArg>,
     },
     /// Cancel runs
     Cancel(control::Cancel),
@@ -98,8 +98,8 @@ impl Run {
             Run::List(list) => Box::pin(list.run(session, &client)).await,
             Run::Show { run, spec: true, .. } => Box::pin(show_spec(session, &client, &run)).await,
             Run::Show { run, tasks, .. } => Box::pin(show(session, &client, &run, tasks)).await,
-            Run::Wait { run, wait_timeout } => {
-                let timeout = wait_timeout.map(DurationArg::get);
+            Run::Wait { run, timeout } => {
+                let timeout = timeout.map(DurationArg::get);
                 Box::pin(wait::find_and_wait(session, &client, &run, timeout)).await
             }
             Run::Cancel(cancel) => Box::pin(cancel.run(session, &client)).await,

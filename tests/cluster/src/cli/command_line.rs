@@ -70,7 +70,7 @@ fn check_cancelled_run_has_cancelled_steps(cluster: &Cluster) -> Result<()> {
 
 fn check_hint_when_cluster_is_lost(cluster: &mut Cluster) -> Result<()> {
     let mut command = cluster.command();
-    let command = command.args(["job", "run", "long.yaml", "--wait", "--timeout", "3s"]);
+    let command = command.args(["job", "run", "long.yaml", "--wait", "--request-timeout", "3s"]);
     let mut waiting = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     let mut stderr_reader = BufReader::new(waiting.stderr.take().context("stderr is not piped")?);
     let mut first = String::new();
@@ -202,7 +202,7 @@ fn check_deleted_job_retains_runs(cluster: &Cluster) -> Result<()> {
 fn unreachable_error_lists_each_server() {
     with_cluster(1, async |cluster| {
         let unreachable = [ports::free().to_string(), ports::free().to_string()];
-        let arguments = ["node", "list", "--timeout", "500ms", "--server", &unreachable.join(",")];
+        let arguments = ["node", "list", "--request-timeout", "500ms", "--server", &unreachable.join(",")];
         let output = cluster.berth(&arguments)?;
         check_output(&output, 7, &["E501", &unreachable[0], &unreachable[1], "refused"])?;
 

@@ -84,7 +84,7 @@ impl Fixture<'_> {
 
     /// Waits for a run to succeed, and returns what `berth` prints about it.
     fn wait(&self, run: &str) -> Result<String> {
-        self.berth(&["run", "wait", run, "--wait-timeout", "5m"])
+        self.berth(&["run", "wait", run, "--timeout", "5m"])
     }
 
     /// Returns the stdout of one task.

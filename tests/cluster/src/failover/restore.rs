@@ -102,7 +102,7 @@ impl Fixture {
         fs::write(self.hosts.dir.join("work/go"), "")?;
         let runs = self.json(&format!("run list --job {job}"))?;
         self.run_ok(
-            &format!("run wait {} --timeout 60s", runs["runs"][0]["id"].as_str().context("a run")?),
+            &format!("run wait {} --request-timeout 60s", runs["runs"][0]["id"].as_str().context("a run")?),
             &["succeeded"],
         )
     }
@@ -236,7 +236,7 @@ fn restore_repeats_no_work_and_fences_former_servers() {
         for command in ["run show", "run cancel", "logs", "why"] {
             check_output(&fixture.berth(&format!("{command} {unknown}"))?, 7, &["E507", "operator resume"])?;
         }
-        check_output(&fixture.berth(&format!("run wait {unknown} --wait-timeout 1s"))?, 8, &[])?;
+        check_output(&fixture.berth(&format!("run wait {unknown} --timeout 1s"))?, 8, &[])?;
         fixture.run_ok("operator resume --yes", &["gone", "default/stray"])?;
         check_output(&fixture.berth(&format!("run wait {unknown}"))?, 4, &["not found"])?;
         fixture.run_ok("operator debug -", &["berth_scheduler_pending_resumes 0"])?;
@@ -256,7 +256,9 @@ fn restore_repeats_no_work_and_fences_former_servers() {
         let token = String::from_utf8(fixture.berth("token create ann --role viewer")?.stdout)?;
         let list = |server: &str| {
             let mut command = fixture.hosts.network.command();
-            command.args(["job", "list", "--timeout", "2s", "--server", server]).stderr(Stdio::null());
+            command
+                .args(["job", "list", "--request-timeout", "2s", "--server", server])
+                .stderr(Stdio::null());
             command.env("BERTH_TOKEN", token.trim()).env("XDG_CACHE_HOME", &dir).status()
         };
         ensure!(list("10.99.0.1:7070")?.success());

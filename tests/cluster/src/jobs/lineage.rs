@@ -117,7 +117,7 @@ async fn materialize(cluster: &Cluster, lake: &Path, hours: &str, windows: usize
     let minutes = crate::size(4, 60);
     run_ok(
         cluster,
-        &format!("repair ops/ingest --window {hours} --wait --wait-timeout {minutes}m"),
+        &format!("repair ops/ingest --window {hours} --wait --timeout {minutes}m"),
         &["succeeded"],
     )?;
     let client = cluster.client()?;
@@ -157,7 +157,7 @@ async fn repair_with_crashes(cluster: &mut Cluster, lake: &Path) -> Result<()> {
         cluster.start_server(leader)?;
         (0..2).try_for_each(|agent| cluster.start_agent(agent))?;
     }
-    run_ok(cluster, &format!("batch wait {id} --wait-timeout 5m"), &["succeeded", "58 of 58 windows rebuilt"])
+    run_ok(cluster, &format!("batch wait {id} --timeout 5m"), &["succeeded", "58 of 58 windows rebuilt"])
 }
 
 /// Returns the windows that tasks logged as built, each as a job name and the window's first hour.

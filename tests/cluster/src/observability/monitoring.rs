@@ -129,12 +129,12 @@ fn doctor_reports_each_stage_of_cluster_failure() {
         )
         .await?;
         check_output(
-            &cluster.berth(&["operator", "debug", "-", "--timeout", "2s"])?,
+            &cluster.berth(&["operator", "debug", "-", "--request-timeout", "2s"])?,
             0,
             &["no_leader", "berth_raft_current_term"],
         )?;
         cluster.kill_server(leader)?;
-        check_output(&cluster.berth(&["operator", "doctor", "--timeout", "1s"])?, 7, &[])
+        check_output(&cluster.berth(&["operator", "doctor", "--request-timeout", "1s"])?, 7, &[])
     });
 }
 
@@ -201,7 +201,7 @@ fn debug_bundle_does_not_quote_invalid_channels_file() {
 /// Waits until `berth operator doctor`, given only one server's address, reports all of `parts`.
 async fn wait_for_findings(cluster: &Cluster, server: usize, parts: &[&str]) -> Result<()> {
     let address = cluster.servers[server].clients.to_string();
-    let doctor = ["operator", "doctor", "--server", &address, "--timeout", "2s"];
+    let doctor = ["operator", "doctor", "--server", &address, "--request-timeout", "2s"];
     until("the findings", READY_TIMEOUT, async || check_output(&cluster.berth(&doctor)?, 11, parts).map(Some))
         .await
 }

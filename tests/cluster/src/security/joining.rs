@@ -125,7 +125,8 @@ fn servers_and_agents_join_over_tls_and_a_lost_server_is_replaced() {
             &["incomplete token"],
         )?;
         let other = format!("{secret}.{}", "0".repeat(32));
-        let rejected = hosts.run_remote("10.99.0.3:7070", &other, &["run", "list", "--timeout", "500ms"])?;
+        let rejected =
+            hosts.run_remote("10.99.0.3:7070", &other, &["run", "list", "--request-timeout", "500ms"])?;
         check_output(&rejected, 7, &["not issued by the token's cluster CA"])?;
         check_output(&hosts.run_remote("10.99.0.3:7070", "", &["run", "list"])?, 5, &["no token"])?;
 

@@ -253,7 +253,7 @@ impl Tenant {
     fn print_diagnosis(&self) {
         self.site.print_logs();
         for arguments in ["service show web", "logs web --tail 10", "run list"] {
-            let printed = self.berth(&format!("{arguments} --timeout 2s"));
+            let printed = self.berth(&format!("{arguments} --request-timeout 2s"));
             println!("--- {arguments}\n{}", printed.unwrap_or_else(|error| format!("{error:#}")));
         }
         println!("--- events in {}\n{}", self.dir.display(), app::lines(&self.dir.join("events")).join("\n"));
@@ -263,7 +263,7 @@ impl Tenant {
 impl Drop for Tenant {
     fn drop(&mut self) {
         if self.site.is_reusable() {
-            let _ = self.berth("service stop web --wait-timeout 30s");
+            let _ = self.berth("service stop web --timeout 30s");
         }
     }
 }

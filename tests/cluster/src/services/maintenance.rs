@@ -41,7 +41,7 @@ fn with_volumes_a_drain_holds_up_updates_but_not_repairs() {
         tenant.submit("v2", &changes)?;
         eventually("the override", || Ok(tenant.berth("why web")?.contains("update.max_parallel: 2")))
             .await?;
-        let drain = tenant.command("node drain b --wait --wait-timeout 10s").output()?;
+        let drain = tenant.command("node drain b --wait --timeout 10s").output()?;
         check_output(&drain, 8, &["berth node drain b --deadline"])?;
         ensure!(tenant.events()?.versions() == ["v1"; 2]);
         tenant.berth("node undrain b")?;

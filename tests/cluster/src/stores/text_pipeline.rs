@@ -161,7 +161,7 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
         .await?;
 
         for (tenant, articles) in TENANTS {
-            berth(&["run", "wait", &format!("{tenant}/text-pipeline"), "--timeout", "5m"])?;
+            berth(&["run", "wait", &format!("{tenant}/text-pipeline"), "--request-timeout", "5m"])?;
             stores.check(tenant, articles)?;
         }
         let shown = secure.local(&["run", "show", "acme/text-pipeline", "--tasks", "-o", "json"])?;

@@ -43,7 +43,7 @@ struct SwitchOver {
     to: Vec<u64>,
     /// How long to wait; the switchover continues afterward
     #[arg(long, value_name = "DURATION", default_value = "10m")]
-    wait_timeout: DurationArg,
+    timeout: DurationArg,
 }
 
 #[derive(Debug, Args)]
@@ -82,7 +82,7 @@ impl SwitchOver {
         let mut shown = String::new();
         while !progress.waiting_for.is_empty() {
             let text = format!("waiting for {}", berth_spec::escape(&progress.waiting_for));
-            if started.elapsed() >= self.wait_timeout.get() {
+            if started.elapsed() >= self.timeout.get() {
                 let message = format!("the switchover is still {text}");
                 return Err(Failure::new(Exit::TimedOut, None, message)
                     .help(format!("check `berth operator members`, and run `{resume}` to keep waiting")));

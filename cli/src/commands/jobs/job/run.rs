@@ -56,7 +56,7 @@ pub(crate) struct Run {
     upload: UploadArgs,
     /// With --wait, exit with code 8 after this long; the run continues
     #[arg(long, requires = "wait", value_name = "DURATION")]
-    wait_timeout: Option<DurationArg>,
+    timeout: Option<DurationArg>,
 }
 
 /// A spec to register and run, or a registered job.
@@ -156,7 +156,7 @@ impl Run {
             return session.output.data(|| format!("{run}\n"), json);
         }
         session.output.info(&format!("run {run}"));
-        let timeout = self.wait_timeout.map(DurationArg::get);
+        let timeout = self.timeout.map(DurationArg::get);
         let exit = Box::pin(wait(session, &client, &run, timeout, &warnings)).await?;
         let uses_spec_dir =
             || std::fs::read_to_string(&self.target.target).is_ok_and(|text| text.contains("${spec.dir}"));

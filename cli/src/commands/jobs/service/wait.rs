@@ -20,21 +20,21 @@ use crate::view::service::{self as view, Progress};
 pub(crate) struct WaitTimeout {
     /// Exit with code 8 after waiting this long for a service; the change continues
     #[arg(long, value_name = "DURATION")]
-    wait_timeout: Option<DurationArg>,
+    timeout: Option<DurationArg>,
 }
 
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(crate) struct WaitArgs {
     /// Return as soon as the servers have accepted the change
-    #[arg(long, conflicts_with = "wait_timeout")]
+    #[arg(long, conflicts_with = "timeout")]
     no_wait: bool,
     #[command(flatten)]
-    timeout: WaitTimeout,
+    limit: WaitTimeout,
 }
 
 impl From<WaitTimeout> for WaitArgs {
-    fn from(timeout: WaitTimeout) -> WaitArgs {
-        WaitArgs { no_wait: false, timeout }
+    fn from(limit: WaitTimeout) -> WaitArgs {
+        WaitArgs { no_wait: false, limit }
     }
 }
 
@@ -63,7 +63,7 @@ impl WaitArgs {
         };
         let service = tokio::select! {
             service = client.wait_for_service(tenant, name, version, report) => service.map_err(unanswered)?,
-            () = tokio::time::sleep(self.timeout.wait_timeout.map_or(Duration::MAX, DurationArg::get)) => {
+            () = tokio::time::sleep(self.limit.timeout.map_or(Duration::MAX, DurationArg::get)) => {
                 let message = format!("timed out waiting for {tenant}/{name}; {resume}");
                 return Err(Failure::new(Exit::TimedOut, None, message).help(format!("see `berth why {tenant}/{name}`")));
             }

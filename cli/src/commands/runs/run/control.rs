@@ -151,7 +151,7 @@ pub(crate) struct Retry {
     key: Option<IdempotencyKey>,
     /// With --wait, exit with code 8 after this long; the runs continue
     #[arg(long, requires = "wait", value_name = "DURATION")]
-    wait_timeout: Option<DurationArg>,
+    timeout: Option<DurationArg>,
 }
 
 impl Retry {
@@ -194,7 +194,7 @@ impl Retry {
             let text = || ids.iter().map(|id| format!("{id}\n")).collect();
             return session.output.data(text, || super::document(documents));
         }
-        let deadline = self.wait_timeout.map(|timeout| Instant::now() + timeout.get());
+        let deadline = self.timeout.map(|timeout| Instant::now() + timeout.get());
         let mut worst = Exit::Ok;
         for id in &ids {
             let timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));

@@ -63,7 +63,7 @@ pub(crate) async fn wait(
         Exit::Unavailable => failure
             .after_write(format!("cannot reach a leader while waiting for run {}", escape(run)))
             .note(format!("the run is not affected; resume waiting with `berth run wait {}`", short_id(run)))
-            .note("to wait through a longer outage, such as the promotion of a standby, raise `--timeout`"),
+            .note("to wait through a longer outage, such as a failover, raise `--request-timeout`"),
         _ => failure,
     };
     match run_progress::follow(client, run, timeout, session.output.is_json()).await.map_err(add_hint)? {

@@ -21,7 +21,7 @@ pub(crate) struct ApplyServices {
     #[command(flatten)]
     specs: SpecFiles,
     /// Show the diff without applying anything; exits with code 10 if a service would change
-    #[arg(long, conflicts_with_all = ["no_wait", "wait_timeout"])]
+    #[arg(long, conflicts_with_all = ["no_wait", "timeout"])]
     plan: bool,
     #[command(flatten)]
     upload: UploadArgs,
