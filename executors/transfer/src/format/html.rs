@@ -1,6 +1,7 @@
 //! `extract: html`: makes one record of a web page, with its main text as found by Mozilla's Readability
 //! algorithm (`dom_smoothie`).
 
+use std::collections::HashSet;
 use std::io::Read;
 
 use dom_query::{Document, NodeRef};
@@ -27,6 +28,13 @@ const PAGES_PER_RECORD: usize = 8;
 const MAX_TAGS: usize = 100_000;
 /// Bounds the recursion over the tree. Chromium has the same limit.
 const MAX_DEPTH: usize = 512;
+/// Elements that a browser sets apart, but whose words the formatter would join with their neighbors. It ignores all
+/// markup inside `pre`.
+const SEPARATED: &str = "aside, button, dialog, fieldset, footer, form, header, hgroup, main, menu, nav, option, \
+                         textarea, pre blockquote, pre div, pre hr, pre li, pre p, pre td, pre th, \
+                         pre h1, pre h2, pre h3, pre h4, pre h5, pre h6";
+/// The headline of an article, as opposed to the name of the site in a banner.
+const HEADLINE: &str = "article h1, main h1, body > h1";
 
 /// What is extracted from a page.
 #[derive(Debug, PartialEq, Eq)]
@@ -90,6 +98,7 @@ fn extract(html: &str) -> Result<Page, String> {
     }
     let document = parse(html)?;
     let declared = document.select("html").attr("lang").and_then(|tag| primary_language(&tag));
+    let headline = document.select_single(HEADLINE).formatted_text();
     let config = Config { text_mode: TextMode::Formatted, ..Config::default() };
     let mut page =
         Readability::with_document(document, None, Some(config)).map_err(|error| error.to_string())?;
@@ -102,11 +111,38 @@ fn extract(html: &str) -> Result<Page, String> {
     if title.is_none() && text.is_none() {
         return Err("it has neither a title nor text".to_owned());
     }
+
+    let text = text.map(|text| restore_headline(&headline, title.as_deref().unwrap_or_default(), text));
     let language = declared.or_else(|| detect_language(text.as_deref()?));
     Ok(Page { title, text, language })
 }
 
-/// Returns the text in a column's value: the main text of a whole page, or all visible text of a fragment.
+/// Readability removes a headline that merely resembles the title, or that lies outside the main text. This puts it
+/// back if one of its words would be lost.
+fn restore_headline(headline: &str, title: &str, text: String) -> String {
+    let mut lost: HashSet<String> = lowercase_words(headline).collect();
+    for word in lowercase_words(title).chain(lowercase_words(&text)) {
+        lost.remove(&word);
+    }
+
+    if lost.is_empty() { text } else { start_with(headline, &text) }
+}
+
+fn lowercase_words(text: &str) -> impl Iterator<Item = String> {
+    text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).map(str::to_lowercase)
+}
+
+/// Puts a heading before a text, unless it is already the first line.
+fn start_with(heading: &str, text: &str) -> String {
+    let first_line = text.lines().next().unwrap_or_default();
+    if lowercase_words(first_line).eq(lowercase_words(heading)) {
+        return text.to_owned();
+    }
+
+    format!("{}\n\n{text}", heading.trim()).trim().to_owned()
+}
+
+/// Returns the text in a column's value: the title and main text of a whole page, or all visible text of a fragment.
 ///
 /// # Errors
 /// Returns the reason if the value is too complex.
@@ -121,14 +157,16 @@ pub(crate) fn to_text(html: &str) -> Result<String, String> {
     let html = &format!("{markup}{}", rest.replace('<', "&lt;"));
     let lowercase = html.to_ascii_lowercase();
     if ["<html", "<body", "<!doctype html"].iter().any(|tag| lowercase.contains(tag))
-        && let Ok(Page { text: Some(text), .. }) = extract(html)
+        && let Ok(Page { title, text: Some(text), .. }) = extract(html)
     {
-        return Ok(text);
+        return Ok(start_with(&title.unwrap_or_default(), &text));
     }
+
     let document = parse(html)?;
-    document.select("script, style, template, noscript").remove();
+    let title = document.select("head > title").text();
+    document.select("head > title, script, style, template, noscript").remove();
     document.select("aside, button, fieldset, footer, header, main, nav, option").rename("div");
-    Ok(document.formatted_text().trim().to_owned())
+    Ok(start_with(&title, document.formatted_text().trim()))
 }
 
 /// Decodes a page that a column stores as bytes.
@@ -158,6 +196,14 @@ fn parse(html: &str) -> Result<Document, String> {
     document
         .select("address, caption, center, dd, details, dt, figcaption, figure, legend, summary")
         .rename("div");
+    for element in document.select(SEPARATED).nodes() {
+        element.insert_before(&document.tree.new_text("\n"));
+        element.insert_after(&document.tree.new_text("\n"));
+    }
+    for line_break in document.select("pre br").nodes() {
+        line_break.replace_with(&document.tree.new_text("\n"));
+    }
+
     Ok(document)
 }
 
@@ -220,10 +266,35 @@ mod tests {
     fn keeps_the_words_of_a_fragment_apart() {
         for (html, words) in [
             ("<dl><dt>a</dt><dd>b</dd></dl><footer>c</footer><nav>d</nav>", "a b c d"),
+            ("<pre>one<br>two</pre>", "one two"),
+            ("<pre><code>a<div>b</div>c<b>d</b></code></pre>", "a b cd"),
+            ("<html><body><pre>one<br><br>two</pre>", "one two"),
+            ("a<form>b</form>c", "a b c"),
             ("if a<b then c", "if a<b then c"),
             ("<![CDATA[<p>a</p>]]>", "a"),
         ] {
             assert_eq!(Vec::from_iter(to_text(html).unwrap().split_whitespace()).join(" "), words);
         }
+    }
+
+    #[test]
+    fn text_of_a_column_starts_with_the_title_once() {
+        for html in [
+            "<html><head><title>Ferry</title></head><body><h1>Ferry</h1><p>Leaves at 7.</p></body></html>",
+            "<html><title>Ferry</title><p>Leaves at 7.</p>",
+            "<html><h1>Ferry</h1><p>Leaves at 7.</p>",
+            "<title>Ferry</title><h1>Ferry</h1><p>Leaves at 7.</p>",
+            "<title>Ferry</title>Leaves at 7.",
+        ] {
+            let text = to_text(html).unwrap();
+            assert_eq!(Vec::from_iter(text.split_whitespace()), ["Ferry", "Leaves", "at", "7."], "{html}");
+        }
+    }
+
+    #[test]
+    fn keeps_a_headline_that_only_resembles_the_title() {
+        let title = "Ferry timetable for the northern islands";
+        let page = extract(&format!("<title>{title}</title><h1>New {title}</h1><p>{GERMAN}")).unwrap();
+        assert!(page.text.unwrap().starts_with("New Ferry"));
     }
 }

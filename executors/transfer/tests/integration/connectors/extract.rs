@@ -30,7 +30,7 @@ fn articles() -> Vec<Article> {
         SENTENCE.repeat(5)
     );
     vec![
-        article("page", &page, SENTENCE.repeat(10).trim_end()),
+        article("page", &page, format!("Ferry times {}", SENTENCE.repeat(10)).trim_end()),
         article(
             "fragment",
             "<p>Fish &amp; <b>chip</b>s at the caf&eacute; 😀</p>",
