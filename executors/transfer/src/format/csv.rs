@@ -265,6 +265,10 @@ impl<R: BufRead> Parser<R> {
         self.next_line > self.line + 1 || self.raw.trim_ascii_end().iter().copied().any(is_line_break)
     }
 
+    pub(super) fn is_quoted(&self, position: usize) -> bool {
+        self.fields.get(position).is_some_and(|field| field.is_quoted)
+    }
+
     pub(super) fn quoting_defect(&self) -> Option<Defect> {
         self.defect
     }

@@ -19,7 +19,7 @@ use crate::store::search::ID_FIELD;
 use crate::store::{Entry, Source};
 use crate::table::column::{Column, Field, Kind};
 use crate::table::rows::{Origin, Row};
-use crate::task::shutdown;
+use crate::task::{progress, shutdown};
 
 const EMPTY_AS_NULL: &str = "an empty string became NULL, because the column does not hold text";
 const NESTED_AS_STRING: &str = "an object or array became a string, because the destination has no such type";
@@ -147,15 +147,19 @@ impl<'a> FileRows<'a> {
                 .partition
                 .iter()
                 .filter(|(index, _)| *index >= self.layout.first_partition)
-                .for_each(|(index, text)| fields[*index].add_csv(text));
-            while let Some(record) = self.current.as_mut().map(RecordReader::next).transpose()?.flatten() {
+                .for_each(|(index, text)| fields[*index].add_csv(text, true));
+            let Some(file) = &mut self.current else { continue };
+            while let Some(record) = file.next()? {
                 if shutdown::is_requested() {
                     return Err(Error::stopped());
                 }
                 match record {
                     Record::Values(values) => {
-                        for (index, value) in self.csv_indexes.iter().zip(values) {
-                            value.iter().for_each(|text| fields[*index].add_csv(text));
+                        for (position, (index, value)) in self.csv_indexes.iter().zip(values).enumerate() {
+                            // Some programs quote every field, including those without a value.
+                            if let Some(text) = value.filter(|text| !text.is_empty()) {
+                                fields[*index].add_csv(&text, file.is_quoted(position));
+                            }
                         }
                     }
                     Record::Object(object) => {
@@ -179,8 +183,17 @@ impl<'a> FileRows<'a> {
                 _ if slot.annotation.is_some() => Kind::Text(None),
                 // Later files may have more digits.
                 Kind::Decimal(_) if Store::of(&spec.to).is_some_and(Store::is_sql) => Kind::Decimal(None),
+                // PostgreSQL's `numeric` covers the range of a double.
+                Kind::Float(_) if Store::of(&spec.to) == Some(Store::Postgres) => Kind::Decimal(None),
                 kind => kind,
             };
+            // No value changes, so this does not fail an `exact` transfer. An index may already define the field.
+            if !is_index(spec)
+                && let Some(obstacle) = field.obstacle()
+            {
+                let name = slot.column.name.escape_debug();
+                progress::warn(&format!("column `{name}` becomes text, because {obstacle}"));
+            }
             Some(slot.column.kind)
         };
         Ok(columns.map(infer).collect())
@@ -293,6 +306,8 @@ struct Layout {
     key: Option<&'static str>,
     /// The destination is a search index or has a connector, and receives JSON values as JSON.
     keeps_json: bool,
+    /// The destination is a search index, whose own fields decide what an empty string becomes.
+    keeps_empty: bool,
     has_json: bool,
     /// The text for NULL, if the files are from `cqlsh`.
     cqlsh_null: Option<String>,
@@ -318,7 +333,7 @@ impl Layout {
         let cqlsh_null = csv.is_cqlsh.then(|| csv.null.clone().unwrap_or_default());
         let keeps_json = is_index(spec) || Store::of(&spec.to).is_some_and(Store::has_connector);
         let key = spec.options.extract.filter(|_| is_index(spec)).map(|_| html::KEY);
-        Layout { keeps_types, keeps_json, key, cqlsh_null, ..Layout::default() }
+        Layout { keeps_types, keeps_json, keeps_empty: is_index(spec), key, cqlsh_null, ..Layout::default() }
     }
 
     fn add(&mut self, name: &str) {
@@ -379,7 +394,8 @@ impl Layout {
         indexes.iter().zip(values).for_each(|(index, value)| row[*index] = value);
         for (index, slot) in self.slots.iter().enumerate() {
             let is_annotated = || slot.annotation.is_some_and(|annotation| row[annotation].is_some());
-            if row[index].as_deref() == Some("") && !can_be_empty(slot.column.kind) && !is_annotated() {
+            let holds_empty = self.keeps_empty || can_be_empty(slot.column.kind);
+            if row[index].as_deref() == Some("") && !holds_empty && !is_annotated() {
                 row[index] = None;
                 *self.altered.entry((index, EMPTY_AS_NULL)).or_default() += 1;
             }

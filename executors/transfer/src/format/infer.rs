@@ -1,5 +1,5 @@
 //! Chooses column types for CSV and JSON values. A type is chosen only if it holds every value exactly, so `007`
-//! and `+49` stay text.
+//! stays text.
 
 use std::collections::HashMap;
 
@@ -7,6 +7,7 @@ use serde_json::value::RawValue;
 
 use super::json::extended;
 use crate::table::column::Kind;
+use crate::table::value::number::Decimal;
 use crate::table::value::time::Moment;
 
 /// The most digits before and after the point that the widest decimal type of MySQL holds.
@@ -20,6 +21,19 @@ const DATE_LENGTH: usize = "2026-01-31".len();
 /// Number of different numbers that are remembered for all fields together.
 const MAX_SPELLINGS: usize = 200_000;
 const TEXT: Kind = Kind::Text(None);
+/// No double has a larger exponent. This bounds the length of a number that is written out.
+const MAX_EXPONENT: u16 = 324;
+/// What programs and people write in place of a missing number.
+const MISSING_MARKERS: [&str; 11] = ["NA", "N/A", "#N/A", "NaN", "NULL", "None", "\\N", ".", "..", "-", "?"];
+
+/// Why a field that otherwise consists of numbers is text.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Obstacle {
+    #[error("it contains `{0}`; if that stands for a missing number, set `csv.null`")]
+    MissingMarker(String),
+    #[error("it has several spellings of {0}, which may be different codes; to store numbers, set `types`")]
+    Spellings(String),
+}
 
 /// The narrowest type that holds the values of one field so far.
 #[derive(Debug, Default, Clone)]
@@ -32,7 +46,13 @@ pub(super) struct Inference {
     /// The most digits that a number has before and after the point.
     integer_digits: usize,
     fraction_digits: usize,
-    /// The length with which each number was first written, by its shortest form.
+    /// A number has more digits than a double holds.
+    exceeds_double: bool,
+    /// A number was not of the form `+49`. If all are, they are more likely calling codes.
+    has_quantities: bool,
+    /// Why the field is text, even if `kind` is a number.
+    obstacle: Option<Obstacle>,
+    /// The digits after the point with which each number was first written, by its shortest form.
     spellings: HashMap<Box<str>, usize>,
     /// Maximum number of `spellings`.
     capacity: usize,
@@ -44,50 +64,74 @@ impl Inference {
         Inference { capacity: MAX_SPELLINGS / fields.max(1), ..Inference::default() }
     }
 
-    pub(super) fn add_csv(&mut self, text: &str) {
+    pub(super) fn add_csv(&mut self, text: &str, is_quoted: bool) {
         self.has_strings = true;
-        // Without a sign after the `e`, it is more likely a code, such as `12e4`.
-        let has_exponent = ["e-", "e+", "E-", "E+"].iter().any(|mark| text.contains(mark));
-        let expanded = expand(text).filter(|_| has_exponent);
-        let text = expanded.as_deref().unwrap_or(text);
-        let kind = literal(text).filter(|kind| !kind.is_number() || self.stays_distinct(text));
-        self.widen(kind.or_else(|| time(text)).unwrap_or(TEXT), text);
+        if self.kind == Some(TEXT) {
+            return;
+        }
+        if MISSING_MARKERS.iter().any(|marker| text.eq_ignore_ascii_case(marker)) {
+            self.obstacle.get_or_insert_with(|| Obstacle::MissingMarker(text.to_owned()));
+            return;
+        }
+
+        let Some(number) = Notation::parse(text).filter(|number| !number.resembles_code()) else {
+            self.widen(boolean(text).or_else(|| time(text)).unwrap_or(TEXT));
+            return;
+        };
+
+        // Programs write a whole number as either `10` or `10.0`. Only quotes suggest that the difference matters.
+        if number.exponent.is_none() && (is_quoted || number.fraction.is_some()) {
+            self.compare_spelling(&number);
+        }
+        let kind = self.measure(&number);
+        self.widen(kind.unwrap_or(TEXT));
     }
 
-    /// Returns `false` if another text stood for the same number, as the codes `250.1` and `250.10` do.
-    fn stays_distinct(&mut self, text: &str) -> bool {
-        let shortest =
-            if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text };
-        if let Some(length) = self.spellings.get(shortest) {
+    /// Notes if another text stood for the same number, as the codes `250.1` and `250.10` do.
+    fn compare_spelling(&mut self, number: &Notation<'_>) {
+        let shortest = number.value.to_string();
+        let digits = number.fraction.map_or(0, str::len);
+
+        if let Some(known) = self.spellings.get(shortest.as_str()) {
             // Many programs write zero without the digits that they give to other amounts.
-            return *length == text.len() || shortest == "0";
+            if *known != digits && shortest != "0" {
+                self.obstacle.get_or_insert(Obstacle::Spellings(shortest));
+            }
+        } else if self.spellings.len() < self.capacity {
+            self.spellings.insert(shortest.into(), digits);
         }
-        if self.spellings.len() < self.capacity {
-            self.spellings.insert(shortest.into(), text.len());
-        }
-        true
     }
 
     pub(super) fn add_json(&mut self, value: &RawValue) {
         let text = &*extended::plain(value.get());
         if let Some(content) = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
             self.has_strings = true;
-            self.widen(time(content).unwrap_or(TEXT), content);
+            self.widen(time(content).unwrap_or(TEXT));
         } else if text != "null" {
             self.has_others = true;
-            let expanded = expand(text);
-            let text = expanded.as_deref().unwrap_or(text);
-            self.widen(literal(text).unwrap_or(Kind::Json), text);
+            let kind = boolean(text).or_else(|| self.measure(&Notation::parse(text)?));
+            self.widen(kind.unwrap_or(Kind::Json));
         }
     }
 
-    fn widen(&mut self, kind: Kind, text: &str) {
-        if kind.is_number() {
-            let digits = text.trim_start_matches('-');
-            let (integer, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-            self.integer_digits = self.integer_digits.max(integer.len());
-            self.fraction_digits = self.fraction_digits.max(fraction.len());
+    /// Records the digits of a number, and returns the narrowest type that holds it, if there is one.
+    fn measure(&mut self, number: &Notation<'_>) -> Option<Kind> {
+        let expanded = number.exponent.map(|_| number.value.to_string());
+        let plain = expanded.as_deref().unwrap_or(number.text);
+        let (integer, fraction) = split(plain.trim_start_matches(['-', '+']), &['.']);
+        let fraction_digits = fraction.map_or(0, str::len);
+
+        self.integer_digits = self.integer_digits.max(integer.len());
+        self.fraction_digits = self.fraction_digits.max(fraction_digits);
+        self.has_quantities |= !plain.starts_with('+') || fraction.is_some();
+        if !self.exceeds_double && integer.len() + fraction_digits > f64::DIGITS as usize {
+            self.exceeds_double = !number.value.is_kept_by(number.text.parse::<f64>().ok()?);
         }
+
+        Some(if plain.parse::<i64>().is_ok() { Kind::Int(8) } else { Kind::Decimal(None) })
+    }
+
+    fn widen(&mut self, kind: Kind) {
         self.kind = Some(match self.kind {
             None => kind,
             Some(known) if known == kind => kind,
@@ -97,40 +141,75 @@ impl Inference {
         });
     }
 
+    /// Returns why a field that looks numeric is text.
+    pub(super) fn obstacle(&self) -> Option<&Obstacle> {
+        if self.kind?.is_number() { self.obstacle.as_ref() } else { None }
+    }
+
     /// Returns the type. A field without values is text, and only JSON tells `"1"` from `1`.
-    pub(super) fn kind(self) -> Kind {
+    pub(super) fn kind(&self) -> Kind {
         match self.kind {
             _ if self.has_strings && self.has_others => Kind::Json,
-            Some(Kind::Decimal(_)) if self.integer_digits + self.fraction_digits <= PRECISION.into() => {
-                Kind::Decimal(u16::try_from(self.fraction_digits).ok().map(|scale| (PRECISION, scale)))
-            }
+            _ if self.obstacle.is_some() => TEXT,
+            Some(Kind::Int(_)) if !self.has_quantities => TEXT,
+            Some(Kind::Decimal(_)) => self.decimal_kind(),
             kind => kind.unwrap_or(TEXT),
         }
     }
-}
 
-/// Writes a number without its exponent, if it has one and a double holds all its digits.
-fn expand(text: &str) -> Option<String> {
-    let (mantissa, _) = text.split_once(['e', 'E']).filter(|(mantissa, _)| literal(mantissa).is_some())?;
-    let plain = text.parse::<f64>().ok()?.to_string();
-    let significant = |number: &str| number.replace(['-', '.'], "").trim_matches('0').to_owned();
-    (significant(mantissa) == significant(&plain)).then_some(plain)
-}
+    /// Returns the type for numbers that are not all 64-bit integers.
+    fn decimal_kind(&self) -> Kind {
+        if self.integer_digits > MAX_INTEGER_DIGITS || self.fraction_digits > MAX_FRACTION_DIGITS {
+            let verbatim = if self.has_others { Kind::Json } else { TEXT };
+            return if self.exceeds_double { verbatim } else { Kind::Float(8) };
+        }
+        if self.integer_digits + self.fraction_digits > usize::from(PRECISION) {
+            return Kind::Decimal(None);
+        }
 
-/// Returns the type of a Boolean, or of a number without an exponent, in JSON's syntax.
-fn literal(text: &str) -> Option<Kind> {
-    if matches!(text, "true" | "false" | "True" | "False" | "TRUE" | "FALSE") {
-        return Some(Kind::Bool);
+        Kind::Decimal(u16::try_from(self.fraction_digits).ok().map(|scale| (PRECISION, scale)))
     }
-    let digits = text.strip_prefix('-').unwrap_or(text);
-    let (integer, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
-    let fits =
-        |part: &str, max| (1..=max).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit());
-    let has_leading_zero = integer.len() > 1 && integer.starts_with('0');
-    let is_negative_zero = digits.len() < text.len() && digits.trim_matches(['0', '.']).is_empty();
-    let is_number = fits(integer, MAX_INTEGER_DIGITS) && fits(fraction, MAX_FRACTION_DIGITS);
-    (is_number && !has_leading_zero && !is_negative_zero)
-        .then(|| if text.parse::<i64>().is_ok() { Kind::Int(8) } else { Kind::Decimal(None) })
+}
+
+/// A number, and the parts that it was written with.
+struct Notation<'a> {
+    value: Decimal,
+    /// The whole number, without the spaces around it.
+    text: &'a str,
+    integer: &'a str,
+    fraction: Option<&'a str>,
+    exponent: Option<&'a str>,
+}
+
+impl Notation<'_> {
+    fn parse(text: &str) -> Option<Notation<'_>> {
+        let text = text.trim_ascii();
+        let (mantissa, exponent) = split(text.trim_start_matches(['-', '+']), &['e', 'E']);
+        let (integer, fraction) = split(mantissa, &['.']);
+
+        let power = exponent.unwrap_or("0").parse::<i16>().ok()?;
+        if power.unsigned_abs() > MAX_EXPONENT || text.len() > usize::from(MAX_EXPONENT) {
+            return None;
+        }
+
+        Some(Notation { value: Decimal::parse_quantity(text)?, text, integer, fraction, exponent })
+    }
+
+    /// Returns `true` for `-007` and `12e4`, which is not how programs write numbers.
+    fn resembles_code(&self) -> bool {
+        let has_bare_exponent = self.fraction.is_none()
+            && self.exponent.is_some_and(|exponent| !exponent.starts_with(['-', '+']));
+        self.integer.len() > 1 && (self.integer.starts_with('0') || has_bare_exponent)
+    }
+}
+
+/// Splits a text at the first of the `separators`, if it has one.
+fn split<'t>(text: &'t str, separators: &[char]) -> (&'t str, Option<&'t str>) {
+    text.split_once(separators).map_or((text, None), |(before, after)| (before, Some(after)))
+}
+
+fn boolean(text: &str) -> Option<Kind> {
+    matches!(text, "true" | "false" | "True" | "False" | "TRUE" | "FALSE").then_some(Kind::Bool)
 }
 
 /// Returns the type of a date or timestamp in ISO 8601 form.
@@ -147,6 +226,12 @@ fn time(text: &str) -> Option<Kind> {
 mod tests {
     use super::*;
 
+    fn infer(cells: &[&str]) -> Inference {
+        let mut inference = Inference::new(1);
+        cells.iter().for_each(|cell| inference.add_csv(cell.trim_matches('"'), cell.starts_with('"')));
+        inference
+    }
+
     #[test]
     fn chooses_the_narrowest_type_that_changes_no_value() {
         for (values, expected) in [
@@ -161,16 +246,38 @@ mod tests {
             (&["1", "true"], TEXT),
             (&["250.1", "250.10", "3"], TEXT),
             (&["1.50", "2.5", "0", "0.00"], Kind::Decimal(Some((38, 2)))),
+            (&["0.5", "2.2e-308"], Kind::Float(8)),
+            (&["9007199254740993", "2.2e-308"], TEXT),
             (&[], TEXT),
         ] {
-            let mut inference = Inference::new(1);
-            values.iter().for_each(|value| inference.add_csv(value));
-            assert_eq!(inference.kind(), expected, "{values:?}");
+            assert_eq!(infer(values).kind(), expected, "{values:?}");
         }
-        for text in
-            ["007", "+49", "12e4", "-0", "1.", " 1", "", "NaN", "2026-02-30", "2026-01-31 02:00:00.1234567"]
+        for text in ["+49", "", "NaN", "2026-02-30", "2026-01-31 02:00:00.1234567"] {
+            assert_eq!(infer(&[text]).kind(), TEXT, "{text}");
+        }
+    }
+
+    #[test]
+    fn tells_the_notations_of_numbers_from_codes() {
+        let numpy = "1.000000000000000056e-01";
+        for text in [".5", "-.5", "5.", "+5", "+1.5", "10.0", "-0.0", " 1", "1.0E10", "1e5", ".5E+01", numpy]
         {
-            assert_eq!(literal(text).or_else(|| time(text)), None, "{text}");
+            assert!(infer(&["9", "10", text]).kind().is_number(), "{text}");
+        }
+        for text in ["007", "-007", "00.5", "+14155550100", "1e999", "1,5", "--1", "0x1f", "1.2.3"] {
+            assert_eq!(infer(&["9", "10", text]).kind(), TEXT, "{text}");
+        }
+    }
+
+    #[test]
+    fn explains_why_numbers_are_text() {
+        for (values, expected) in [
+            (["NA", "1"], Some(Obstacle::MissingMarker("NA".to_owned()))),
+            (["\"3\"", "\"3.0\""], Some(Obstacle::Spellings("3".to_owned()))),
+            (["NA", "EU"], None),
+        ] {
+            let inference = infer(&values);
+            assert_eq!((inference.kind(), inference.obstacle()), (TEXT, expected.as_ref()), "{values:?}");
         }
     }
 

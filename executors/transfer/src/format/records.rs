@@ -161,6 +161,11 @@ impl<'a> RecordReader<'a> {
         !matches!(self.content, Content::Csv(_))
     }
 
+    /// Returns `true` if a field of the last CSV record was in quotes.
+    pub(super) fn is_quoted(&self, position: usize) -> bool {
+        matches!(&self.content, Content::Csv(parser) if parser.is_quoted(position))
+    }
+
     /// Returns the number of the line on which the last record starts, from 1.
     pub(crate) fn line(&self) -> u64 {
         match &self.content {

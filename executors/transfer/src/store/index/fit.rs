@@ -205,6 +205,10 @@ fn apply_type(field: &Value, value: &mut Json) {
         (Class::Integer(_) | Class::Float, _) if Decimal::parse_json(text).is_some() => {
             Json::Number(text.clone())
         }
+        (Class::Integer(_) | Class::Float, _) => match Decimal::parse_quantity(text) {
+            Some(number) => Json::Number(number.to_string()),
+            None => return,
+        },
         _ => return,
     };
 }

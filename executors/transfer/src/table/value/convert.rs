@@ -301,7 +301,7 @@ impl Converter {
                 Err(OUT_OF_RANGE)
             }
             // A column without a fixed scale keeps trailing zeros.
-            None if !self.is_altered => Ok(value.to_owned()),
+            None if !self.is_altered => Ok(value.trim_ascii().to_owned()),
             _ => Ok(number.to_string()),
         }
     }

@@ -37,6 +37,11 @@ impl Decimal {
         Some(Decimal::new(mantissa.starts_with('-'), digits, exponent - length(fraction)))
     }
 
+    /// Like [`Decimal::parse`], but returns `None` for a code such as `007`.
+    pub(crate) fn parse_quantity(text: &str) -> Option<Decimal> {
+        if is_code(text) { None } else { Decimal::parse(text) }
+    }
+
     /// Parses a number in JSON's syntax, which excludes text such as `007` and `+1`.
     pub(crate) fn parse_json(text: &str) -> Option<Decimal> {
         Decimal::parse(text)

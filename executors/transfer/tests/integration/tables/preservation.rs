@@ -73,7 +73,7 @@ fn ordinary_numbers_need_no_cast(servers: &Servers) -> Result<()> {
 fn codes_that_are_equal_as_numbers_stay_text(servers: &Servers) -> Result<()> {
     servers.write(
         "codes.csv",
-        "id,code,edition,price\n1,\"250.1\",3,1.50\n2,\"250.10\",4,2.5\n3,\"3\",3.0,3\n",
+        "id,code,edition,price\n1,\"250.1\",\"3\",1.50\n2,\"250.10\",4,2.5\n3,\"3\",\"3.0\",3\n",
     )?;
     let numeric_columns = "SELECT column_name FROM information_schema.columns \
                            WHERE table_name = 'codes' AND data_type IN ('numeric', 'decimal')";

@@ -126,15 +126,19 @@ fn convert(class: Class, text: &str) -> Converted {
 }
 
 fn convert_integer<T: TryFrom<i128> + ToString>(text: &str) -> Converted {
-    let integer = Decimal::parse_json(text).ok_or("it is not a number")?.to_integer();
+    let integer = Decimal::parse_quantity(text).ok_or("it is not a number")?.to_integer();
     let integer = integer.and_then(|integer| T::try_from(integer).ok());
     Ok((Json::Number(integer.ok_or("it has a fraction or is out of range")?.to_string()), None))
 }
 
 fn convert_float<T: FromStr + LowerExp + Into<f64> + Copy>(text: &str) -> Converted {
-    let exact = Decimal::parse_json(text).ok_or("it is not a number")?;
-    let float =
-        text.parse::<T>().ok().filter(|float| (*float).into().is_finite()).ok_or("it is out of range")?;
+    let exact = Decimal::parse_quantity(text).ok_or("it is not a number")?;
+    let float = text
+        .trim_ascii()
+        .parse::<T>()
+        .ok()
+        .filter(|float| (*float).into().is_finite())
+        .ok_or("it is out of range")?;
     let is_exact = exact.is_kept_by(float) || exact.is_kept_by(float.into());
     Ok((Json::Number(format!("{float:e}")), (!is_exact).then_some(ROUNDED)))
 }
