@@ -22,6 +22,7 @@ pub(crate) mod hive;
 pub(crate) mod html;
 mod infer;
 pub(crate) mod json;
+mod names;
 mod records;
 
 pub(crate) use chunks::Chunks;

@@ -11,13 +11,13 @@ use super::csv::MAX_FIELDS;
 use super::edm::{self, EdmType};
 use super::infer::Inference;
 use super::json::{self, Object};
-use super::{Format, ReadOptions, Record, RecordReader, cqlsh, hive, html};
+use super::{Format, ReadOptions, Record, RecordReader, cqlsh, hive, html, names};
 use crate::error::Error;
 use crate::spec::TransferSpec;
 use crate::spec::options::Options;
 use crate::store::search::ID_FIELD;
 use crate::store::{Entry, Source};
-use crate::table::column::{Column, Field, Kind};
+use crate::table::column::{self, Column, Field, Kind};
 use crate::table::rows::{Origin, Row};
 use crate::task::{progress, shutdown};
 
@@ -43,7 +43,8 @@ pub(crate) struct FileRows<'a> {
 
 impl<'a> FileRows<'a> {
     /// Finds the columns of the files. `expected` are the destination's columns, under their names in the
-    /// source. Their types decide how JSON values and empty strings are read.
+    /// source. Their types decide how JSON values and empty strings are read. If the destination
+    /// `ignores_case`, the files may spell them differently.
     ///
     /// # Errors
     /// Returns an error if a file cannot be read or has an invalid header.
@@ -52,6 +53,7 @@ impl<'a> FileRows<'a> {
         source: &'a dyn Source,
         entries: Vec<Entry>,
         expected: &[Column],
+        ignores_case: bool,
     ) -> Result<FileRows<'a>, Error> {
         let transforms = &spec.options.transforms;
         let keys = entries.iter().flat_map(|entry| hive::partitions(&entry.path)).map(|(name, _)| name);
@@ -87,7 +89,8 @@ impl<'a> FileRows<'a> {
         }
         files.layout.first_partition = files.layout.slots.len();
         keys.iter().for_each(|name| files.layout.add(name));
-        files.layout.resolve(spec, expected);
+        files.layout.fit_names(spec, expected);
+        files.layout.resolve(spec, expected, ignores_case);
         files.entries = entries;
         Ok(files)
     }
@@ -357,12 +360,23 @@ impl Layout {
         }
     }
 
+    /// Gives the fields names that the destination allows, unless the spec renames or drops them.
+    fn fit_names(&mut self, spec: &TransferSpec, expected: &[Column]) {
+        let Some(store) = Store::of(&spec.to) else { return };
+        let is_written = |name: &str| {
+            spec.options.transforms.name_after(name) == Some(name) && edm::annotated(name).is_none()
+        };
+
+        let written = self.slots.iter_mut().filter(|slot| is_written(&slot.column.name));
+        names::fit(written.filter_map(|slot| slot.output.as_mut()).collect(), store, expected, &spec.report);
+    }
+
     /// Looks up the destination's types, and attaches the annotations to their fields.
-    fn resolve(&mut self, spec: &TransferSpec, expected: &[Column]) {
+    fn resolve(&mut self, spec: &TransferSpec, expected: &[Column], ignores_case: bool) {
         let transforms = &spec.options.transforms;
         for index in 0..self.slots.len() {
-            let name = self.slots[index].column.name.clone();
-            let known = expected.iter().find(|column| column.name == name);
+            let name = self.slots[index].output.clone().unwrap_or_default();
+            let known = column::find(expected, &name, ignores_case);
             let is_rewritten = transforms.rewritten().any(|rewritten| rewritten == name);
             // A search index has no columns that could decide.
             let known = known.filter(|_| !is_index(spec));

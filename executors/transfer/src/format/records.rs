@@ -1,6 +1,5 @@
 //! Reads the records of one file, in any supported format, compression and encoding.
 
-use std::collections::HashSet;
 use std::fmt::Display;
 use std::io::{self, BufRead};
 
@@ -9,7 +8,7 @@ use berth_transfer_spec::csv::Csv;
 use super::csv::{Defect, Dialect, Parser};
 use super::encoding::Charset;
 use super::json::{Object, Splitter};
-use super::{Format, html};
+use super::{Format, html, names};
 use crate::error::{Error, Kind};
 use crate::format::compression;
 use crate::report::Report;
@@ -260,7 +259,8 @@ impl<'a> RecordReader<'a> {
         {
             return Err(self.error(hint));
         }
-        self.names = column_names(header, configured).map_err(|reason| self.error(reason))?;
+        self.names =
+            column_names(header, configured, &self.options.report).map_err(|reason| self.error(reason))?;
         Ok(true)
     }
 }
@@ -291,7 +291,11 @@ pub(super) fn delimiter_hint(header: &[u8]) -> Option<String> {
 }
 
 /// Returns the names of a file's columns: those in `csv.columns` if there are any, or else its header.
-fn column_names(header: Vec<String>, configured: Vec<String>) -> Result<Vec<String>, String> {
+fn column_names(
+    header: Vec<String>,
+    configured: Vec<String>,
+    report: &Report,
+) -> Result<Vec<String>, String> {
     if header.iter().any(|name| name.contains('\0')) {
         return Err("the header contains NUL bytes; if the file is UTF-16, set `csv.encoding`".to_owned());
     }
@@ -311,17 +315,7 @@ fn column_names(header: Vec<String>, configured: Vec<String>) -> Result<Vec<Stri
             None => Ok(configured),
         };
     }
-    let remedy = "name the columns with `csv.columns`";
-    let mut seen = HashSet::new();
-    for (index, name) in header.iter().enumerate() {
-        if name.is_empty() {
-            return Err(format!("field {} of the header is empty; {remedy}", index + 1));
-        }
-        if !seen.insert(name) {
-            return Err(format!("the header has `{name}` twice; {remedy}"));
-        }
-    }
-    Ok(header)
+    Ok(names::complete_header(header, report))
 }
 
 /// Passes on an error of the store. Any other error comes from a decoder or parser, so a retry cannot help.

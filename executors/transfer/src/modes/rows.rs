@@ -100,7 +100,8 @@ fn is_row_format(location: &str) -> bool {
 pub(crate) fn plan(spec: &TransferSpec) -> Result<u64, Error> {
     let files = source::file_source(spec)?;
     if Store::of(&spec.to).is_some_and(Store::has_files) {
-        return RowSource::new(spec, source::Input::open(spec, files.as_deref(), &[], None)?, &[])?.count();
+        return RowSource::new(spec, source::Input::open(spec, files.as_deref(), &[], false, None)?, &[])?
+            .count();
     }
     let mut destination = open_destination(spec)?;
     let mut draft = load::Draft::open(spec, files.as_deref(), &mut *destination, &mut None, None)?;

@@ -27,6 +27,7 @@ mod values;
 
 /// The URL scheme.
 const SCHEME: &str = "mysql";
+const MAX_NAME_CHARS: usize = 64;
 /// Session settings. The first line ensures that values are formatted consistently and that the server
 /// rejects data instead of truncating it. The timeouts limit how long the server waits for a slow reader or
 /// for a lock, and how long it holds the locks of a dead transfer. The last line overrides server defaults that
@@ -77,6 +78,13 @@ pub(crate) struct Mysql {
     /// A binary collation, under which strings are equal only if they are identical, as in other databases.
     /// Trailing spaces are significant.
     collation: &'static str,
+}
+
+/// Returns `true` if a column can be created with this name (MySQL Reference Manual, "Schema Object Names").
+pub(crate) fn is_column_name(name: &str) -> bool {
+    (1..=MAX_NAME_CHARS).contains(&name.chars().count())
+        && name.chars().all(|c| c.len_utf16() == 1)
+        && name.trim_ascii_end() == name
 }
 
 fn quoted(name: &str) -> String {

@@ -28,6 +28,8 @@ mod types;
 /// The URL scheme.
 const SCHEME: &str = "pg";
 const MAX_NAME_BYTES: usize = 63;
+/// The columns that every table has.
+const SYSTEM_COLUMNS: [&str; 6] = ["cmax", "cmin", "ctid", "tableoid", "xmax", "xmin"];
 /// SQL that configures each session. Without the TCP keepalives, a transfer whose node lost power would hold
 /// its locks for hours. `row_security = off` makes a policy an error instead of a filter. The other settings
 /// ensure that values are formatted and parsed consistently, and that no index returns a sample of the rows. The
@@ -73,6 +75,11 @@ fn check_name(name: &str) -> Result<(), Error> {
     Err(Error::invalid(format!(
         "cannot use the name `{name}`: PostgreSQL allows {MAX_NAME_BYTES} bytes; rename it"
     )))
+}
+
+/// Returns `true` if a column can be created with this name.
+pub(crate) fn is_column_name(name: &str) -> bool {
+    !name.is_empty() && check_name(name).is_ok() && !SYSTEM_COLUMNS.contains(&name)
 }
 
 /// Quotes a string as an SQL literal.

@@ -83,7 +83,7 @@ fn malformed_files_change_nothing(stores: &TableStores) -> Result<()> {
         ("short.csv", b"id,item\n1,a\n2\n", 79, "line 3: expected 2 fields, found 1"),
         ("semicolon.csv", b"id;item\n1;tea\n", 79, "set `csv.delimiter` to `;`"),
         ("latin.csv", b"id,item\n1,caf\xe9\n", 79, "set `csv.encoding`"),
-        ("twice.csv", b"id,id\n1,2\n", 79, "`id` twice"),
+        ("twice.csv", b"id,id\n1,2\n", 64, "no column `id_2`"),
         ("twice.ndjson", b"{\"id\":1,\"id\":2}\n", 79, "`id` twice"),
         ("cut.json", b"[{\"id\":1},", 79, "truncated"),
         ("plain.csv.gz", b"id,item\n1,a\n", 79, "not compressed"),

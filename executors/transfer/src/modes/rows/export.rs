@@ -26,7 +26,7 @@ pub(super) fn to_file(
     name: &str,
     next: impl FnOnce(&TransferSpec) -> Result<Summary, Error>,
 ) -> Result<Summary, Error> {
-    let mut source = RowSource::new(spec, Input::open(spec, None, &[], None)?, &[])?;
+    let mut source = RowSource::new(spec, Input::open(spec, None, &[], false, None)?, &[])?;
     source.report_omissions(None, &Layout::Missing)?;
     let expected = source.expected_rows()?;
     let format = Format::of(name).unwrap_or(Format::Csv);

@@ -35,7 +35,8 @@ pub(super) fn recall(
     }
     let transforms = &spec.options.transforms;
     let is_missing = |name: &str| column::find(present, name, destination.ignores_case()).is_none();
-    let mut unwritten = column::names(&transform::source_columns(transforms, layout.columns()));
+    let mut unwritten =
+        column::names(&transform::source_columns(transforms, layout.columns(), destination.ignores_case()));
     unwritten.retain(|name| layout.has_schema() && is_missing(name));
     let is_declared = |name: &mut String| {
         let is_dropped =

@@ -201,7 +201,8 @@ impl<'a> Draft<'a> {
         debug!("opening the source");
         let layout = destination.layout()?;
         let declared = mapping::declared_columns(spec, destination, layout.columns())?;
-        let mut input = Input::open(spec, files, &declared, since)?;
+        let ignores_case = destination.ignores_case();
+        let mut input = Input::open(spec, files, &declared, ignores_case, since)?;
         let inferred = input.infer(spec, &layout)?;
         let known = fields::recall(spec, destination, &layout, &input.columns(), checkpoint)?;
         let mut source = RowSource::new(spec, input, &known)?;
@@ -211,7 +212,9 @@ impl<'a> Draft<'a> {
         for (name, value) in
             hive::partitions(&directory).filter(|_| Store::of(&spec.from).is_some_and(Store::has_files))
         {
-            if let Some((column, value)) = column::find(layout.columns(), &name, false).zip(value) {
+            if let Some((column, value)) = column::find(layout.columns(), &name, ignores_case).zip(value) {
+                let name =
+                    column::find(source.columns(), &name, ignores_case).map_or(name, |own| own.name.clone());
                 source.transformer.supply(&name, hive::unpadded(&value, column));
             }
         }

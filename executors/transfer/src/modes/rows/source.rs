@@ -48,15 +48,17 @@ impl<'a> Input<'a> {
         spec: &TransferSpec,
         files: Option<&'a dyn Source>,
         expected: &[Column],
+        ignores_case: bool,
         since: Option<Since>,
     ) -> Result<Input<'a>, Error> {
         if let Some(files) = files {
-            let expected = transform::source_columns(&spec.options.transforms, expected);
+            let expected = transform::source_columns(&spec.options.transforms, expected, ignores_case);
             return Ok(Input::Files(Box::new(FileRows::open(
                 spec,
                 files,
                 list_files(spec, files)?,
                 &expected,
+                ignores_case,
             )?)));
         }
         let table = match &spec.batch {

@@ -329,13 +329,19 @@ pub(super) fn ensure_distinct<'n>(names: impl IntoIterator<Item = &'n str>) -> R
 }
 
 /// Infers the source's columns from the destination's `columns` by reversing the transformations.
-pub(super) fn source_columns(transforms: &Transforms, columns: &[Column]) -> Vec<Column> {
+pub(super) fn source_columns(transforms: &Transforms, columns: &[Column], ignores_case: bool) -> Vec<Column> {
+    let source_name = |column: &Column| {
+        let rename = transforms
+            .rename
+            .iter()
+            .find(|(_, new)| column::find(columns, new, ignores_case) == Some(column));
+        rename.map_or(&column.name, |(old, _)| old).clone()
+    };
     let is_added = |name: &str| transforms.add.iter().any(|(added, _)| added == name);
     let is_looked_up = |name: &String| transforms.lookups.iter().any(|lookup| lookup.take.contains(name));
     let kept = columns.iter().filter(|column| !is_added(&column.name));
-    let mut sources: Vec<Column> = kept
-        .map(|column| Column { name: original(transforms, &column.name).to_owned(), ..column.clone() })
-        .collect();
+    let mut sources: Vec<Column> =
+        kept.map(|column| Column { name: source_name(column), ..column.clone() }).collect();
     for other in transforms.drop.iter().chain(transforms.lookups.iter().map(|lookup| &lookup.by)) {
         if !sources.iter().any(|column| column.name == *other) {
             sources.push(Column::text(other));

@@ -41,7 +41,7 @@ fn id_is_the_key_of_a_new_table(servers: &Servers) -> Result<()> {
 fn long_names_are_not_truncated(servers: &Servers) -> Result<()> {
     let name = "é".repeat(32);
     servers.write("long.csv", &format!("{name}\n1\n"))?;
-    servers.copy("long.csv -> pg://b/long", "", 64, "allows 63 bytes")?;
+    servers.copy("long.csv -> pg://b/long", &format!("rename {name}={name}s"), 64, "allows 63 bytes")?;
     servers.copy(
         &format!("long.csv -> pg://b/{name}"),
         &format!("rename {name}=n"),
