@@ -22,6 +22,18 @@ use crate::table::rows::Row;
 const RECORDS_PER_MEMORY: u64 = 8;
 /// Number of bytes that are inspected to recognize the format of a file without a known extension.
 const SNIFF_BYTES: usize = 256;
+/// The signatures of formats that are mistaken for text, each with its cause and remedy.
+const BINARY_FORMATS: [(&[u8], &str); 6] = [
+    (
+        b"PK\x03\x04",
+        "Excel workbooks are not supported, nor are other ZIP files; save the sheet as CSV, or unpack the archive first",
+    ),
+    (b"\xd0\xcf\x11\xe0", "Excel workbooks are not supported; save the sheet as CSV"),
+    (b"PAR1\x15", "it is Parquet; give it the extension `.parquet`"),
+    (b"Obj\x01", "Avro files are not supported; convert it to Parquet"),
+    (b"ARROW1\0", "Arrow and Feather files are not supported; convert it to Parquet"),
+    (b"SQLite format 3\0", "SQLite databases are not supported; export the table as CSV"),
+];
 
 /// How to read files.
 #[derive(Debug, Clone)]
@@ -113,9 +125,16 @@ impl<'a> RecordReader<'a> {
             let remedy = "select only such files, with `include: \"**/*.parquet\"`";
             return Err(Error::invalid(format!("cannot read {path} as text: it is Parquet; {remedy}")));
         }
+
+        let peeked =
+            compression::decompress(path, from).and_then(|bytes| compression::peek(bytes, SNIFF_BYTES));
+        let (start, bytes) = peeked.map_err(|error| read_error(path, error))?;
+        if let Some((_, cause)) = BINARY_FORMATS.iter().find(|(signature, _)| start.starts_with(signature)) {
+            return Err(Error::invalid(format!("cannot read {path}: {cause}")));
+        }
+
         let charset = Charset::new(options.csv.encoding.as_deref())?;
-        let text = compression::decompress(path, from).and_then(|from| charset.decode(from));
-        let peeked = text.and_then(|text| compression::peek(text, SNIFF_BYTES));
+        let peeked = charset.decode(bytes).and_then(|text| compression::peek(text, SNIFF_BYTES));
         let (start, text) = peeked.map_err(|error| read_error(path, error))?;
         if start.is_empty() {
             options.report.skipped(path, "it is empty");

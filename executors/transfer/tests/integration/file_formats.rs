@@ -85,6 +85,8 @@ fn malformed_files_change_nothing(stores: &TableStores) -> Result<()> {
         ("latin.csv", b"id,item\n1,caf\xe9\n", 79, "set `csv.encoding`"),
         ("twice.csv", b"id,id\n1,2\n", 64, "no column `id_2`"),
         ("twice.ndjson", b"{\"id\":1,\"id\":2}\n", 79, "`id` twice"),
+        ("book.xlsx", b"PK\x03\x04\x14\0\xff", 64, "Excel workbooks are not supported"),
+        ("book.csv", b"\xd0\xcf\x11\xe0\xa1\xb1", 64, "Excel workbooks are not supported"),
         ("cut.json", b"[{\"id\":1},", 79, "truncated"),
         ("plain.csv.gz", b"id,item\n1,a\n", 79, "not compressed"),
         ("nothing.csv", b"", 79, "allow_empty"),
@@ -116,6 +118,8 @@ fn directories_may_have_markers(stores: &TableStores) -> Result<()> {
     let second = stores.workspace.write("parts/part-1.csv", "item,id\nb,2\n")?;
     stdout_of(Command::new("xz").arg(second))?;
     load(stores, "parts/", "", 0, "skipped _SUCCESS")?;
+    stores.workspace.write("parts/part-0.csv.tmp", "id,item\n1,a")?;
+    load(stores, "parts/", "", 0, "skipped part-0.csv.tmp")?;
     ensure_rows(stores, "1|a\n2|b\n")?;
     stores.workspace.write("parts/part-2.csv", "id\n3\n")?;
     load(stores, "parts/", "", 79, "the first file has id, item")

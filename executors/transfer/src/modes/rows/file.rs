@@ -3,7 +3,7 @@
 use berth_transfer_spec::{parquet, patterns};
 
 use crate::error::{Error, Kind};
-use crate::format::{Format, hive};
+use crate::format::{Format, compression, hive};
 use crate::report::Report;
 use crate::spec::filter::Filter;
 use crate::spec::{TransferSpec, location};
@@ -19,7 +19,7 @@ pub(crate) fn list_files(spec: &TransferSpec, source: &dyn Source) -> Result<Vec
     if entries.is_empty() && !spec.options.allow_empty {
         return Err(Error::new(Kind::NotFound, "the source has no files to read rows from"));
     }
-    let entries = without_hidden(spec, &spec.options.include, entries);
+    let entries = data_files(spec, &spec.options.include, entries);
     let mut dirs = entries.iter().flat_map(|entry| entry.path.rsplit('/').skip(1));
     if let Some(dir) = dirs.find(|dir| hive::is_transactional(dir)) {
         return Err(Error::invalid(format!(
@@ -31,9 +31,46 @@ pub(crate) fn list_files(spec: &TransferSpec, source: &dyn Source) -> Result<Vec
     Ok(entries)
 }
 
+/// Removes and reports the files that merely lie next to the data.
+pub(super) fn data_files(spec: &TransferSpec, include: &[String], entries: Vec<Entry>) -> Vec<Entry> {
+    let entries = without_hidden(spec, include, entries);
+    // Web pages have all kinds of extension.
+    if spec.options.extract.is_some() {
+        return entries;
+    }
+
+    without_other_extensions(include, entries, &spec.report)
+}
+
+/// If some files are named as rows, removes and reports those such as `a.csv.tmp` and `README.md`. It keeps files without
+/// an extension, as Hive writes them, and those that match a pattern of `include` that has one.
+fn without_other_extensions(include: &[String], mut entries: Vec<Entry>, report: &Report) -> Vec<Entry> {
+    let is_known = |path: &str| Format::of(path).is_some() || parquet::is_named(path);
+    if !entries.iter().any(|entry| is_known(&entry.path)) {
+        return entries;
+    }
+
+    let explicit = include.iter().filter(|pattern| has_extension(pattern));
+    let named: Vec<_> =
+        explicit.filter_map(|pattern| Some(patterns::glob(pattern).ok()?.compile_matcher())).collect();
+    let is_other = |path: &str| {
+        let uncompressed = compression::inner_name(path).unwrap_or(path);
+        has_extension(uncompressed) && !is_known(path) && !named.iter().any(|glob| glob.is_match(path))
+    };
+
+    for entry in entries.extract_if(.., |entry| is_other(&entry.path)) {
+        report.skipped(&entry.path, "a file with an unknown extension is read only if `include` names it");
+    }
+    entries
+}
+
+fn has_extension(path: &str) -> bool {
+    path.rsplit('/').next().is_some_and(|name| name.contains('.'))
+}
+
 /// Removes and reports the files that Spark and Hadoop hide from readers, such as the output of failed tasks in
 /// `_temporary/`. It keeps a source that is a single file, and the names that `include` spells with their `_` or `.`.
-pub(super) fn without_hidden(spec: &TransferSpec, include: &[String], mut entries: Vec<Entry>) -> Vec<Entry> {
+fn without_hidden(spec: &TransferSpec, include: &[String], mut entries: Vec<Entry>) -> Vec<Entry> {
     let parts =
         include.iter().flat_map(|pattern| pattern.split('/')).filter(|part| part.starts_with(['_', '.']));
     let named: Vec<_> = parts.filter_map(|part| Some(patterns::glob(part).ok()?.compile_matcher())).collect();
@@ -77,4 +114,26 @@ pub(crate) fn refuse_unconverted(spec: &TransferSpec) -> Result<(), Error> {
          their extension in `include`, and to copy them as they are, end the destination with `/`",
         spec.to
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_extensions_are_skipped_beside_known_ones() {
+        for (files, include, expected) in [
+            ("a.csv a.csv.tmp a.csv~ b.CSV.gz README.md", "", "a.csv b.CSV.gz"),
+            ("a.parquet a.parquet.part", "", "a.parquet"),
+            ("a.csv v1.0/000000_0 000001_0.gz", "", "a.csv v1.0/000000_0 000001_0.gz"),
+            ("a.txt b.dat", "", "a.txt b.dat"),
+            ("a.csv a.csv.bak b.txt", "a* *.txt", "a.csv b.txt"),
+        ] {
+            let entries = files.split(' ').map(|path| Entry::at(path.into())).collect();
+            let include: Vec<String> = include.split_whitespace().map(str::to_owned).collect();
+
+            let kept = without_other_extensions(&include, entries, &Report::default());
+            assert_eq!(Vec::from_iter(kept.into_iter().map(|entry| entry.path)).join(" "), expected);
+        }
+    }
 }

@@ -151,7 +151,7 @@ fn read(
     spec.options.extract = None;
     let source = location::source(&spec)?;
     let entries = filter::all_files(&*source).collect::<Result<_, Error>>()?;
-    let mut files = FileRows::open(&spec, &*source, file::without_hidden(&spec, &[], entries), &[], false)?;
+    let mut files = FileRows::open(&spec, &*source, file::data_files(&spec, &[], entries), &[], false)?;
     let columns: Vec<Column> = files.names().iter().map(|name| Column::text(name)).collect();
     consume(&columns, &mut || files.next(&mut |_, error| Err(error)))
 }
