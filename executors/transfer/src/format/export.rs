@@ -7,6 +7,7 @@ use berth_transfer_spec::csv::Csv;
 use super::csv::Dialect;
 use super::edm::{self, EdmType};
 use super::encoding::Charset;
+use super::json::nulls;
 use super::{Format, ObjectWriter};
 use crate::error::Error;
 use crate::spec::TransferSpec;
@@ -42,6 +43,7 @@ pub(crate) fn export<'a>(
     let columns: Vec<Column> = fields.iter().map(|field| field.column.clone()).collect();
     let next = move || Ok(rows.next_checked()?.map(|row| values(&fields, row)));
     if format.is_json() {
+        let next = nulls::fill_unused(&columns, &spec.report, next).map_err(Error::from_read)?;
         return Ok(Box::new(json(spec, format, &columns, next)));
     }
     let encoder =

@@ -10,6 +10,7 @@ use berth_transfer_spec::Store;
 use super::csv::MAX_FIELDS;
 use super::edm::{self, EdmType};
 use super::infer::Inference;
+use super::json::nulls::{self, UnusedFields};
 use super::json::{self, Object};
 use super::{Format, ReadOptions, Record, RecordReader, cqlsh, hive, html, names};
 use crate::error::Error;
@@ -39,6 +40,8 @@ pub(crate) struct FileRows<'a> {
     current: Option<RecordReader<'a>>,
     /// For each field of the current CSV file, its index in the layout.
     csv_indexes: Vec<usize>,
+    /// The indexes of the fields that are `null` throughout a JSON file, by its path.
+    unused: HashMap<String, Vec<usize>>,
 }
 
 impl<'a> FileRows<'a> {
@@ -73,6 +76,7 @@ impl<'a> FileRows<'a> {
             layout: Layout::new(spec),
             current: None,
             csv_indexes: Vec::new(),
+            unused: HashMap::new(),
         };
         for entry in &entries {
             files.find_columns(entry)?;
@@ -256,6 +260,8 @@ impl<'a> FileRows<'a> {
             self.csv_names = file.names().to_vec();
             file.names().iter().for_each(|name| self.layout.add(name));
         }
+
+        let mut unused = UnusedFields::default();
         while file.is_json()
             && let Some(record) = file.next()?
         {
@@ -263,10 +269,16 @@ impl<'a> FileRows<'a> {
                 return Err(Error::stopped());
             }
             let Record::Object(object) = record else { continue };
+            unused.observe(&object);
             object.members.iter().for_each(|(name, _)| self.layout.add_json(name));
             if self.layout.slots.len() > MAX_FIELDS {
                 return Err(file.error(format!("the objects have more than {MAX_FIELDS} different fields")));
             }
+        }
+
+        let indexes: Vec<usize> = unused.into_names().iter().map(|name| self.layout.indexes[name]).collect();
+        if !indexes.is_empty() && !self.layout.keeps_null {
+            self.unused.insert(entry.path.clone(), indexes);
         }
         Ok(())
     }
@@ -276,6 +288,7 @@ impl<'a> FileRows<'a> {
         let Some(entry) = self.entries.get(self.started) else { return Ok(false) };
         self.started += 1;
         self.current = self.open_file(entry)?;
+        self.layout.unused = self.unused.get(&entry.path).cloned().unwrap_or_default();
         let Layout { indexes, first_partition, partition, has_json, .. } = &mut self.layout;
         let values =
             hive::partitions(&entry.path).filter_map(|(name, value)| Some((*indexes.get(&name)?, value?)));
@@ -311,6 +324,10 @@ struct Layout {
     keeps_json: bool,
     /// The destination is a search index, whose own fields decide what an empty string becomes.
     keeps_empty: bool,
+    /// The destination stores documents, in which `null` always differs from a missing field.
+    keeps_null: bool,
+    /// The slots that are `null` throughout the current file.
+    unused: Vec<usize>,
     has_json: bool,
     /// The text for NULL, if the files are from `cqlsh`.
     cqlsh_null: Option<String>,
@@ -336,7 +353,16 @@ impl Layout {
         let cqlsh_null = csv.is_cqlsh.then(|| csv.null.clone().unwrap_or_default());
         let keeps_json = is_index(spec) || Store::of(&spec.to).is_some_and(Store::has_connector);
         let key = spec.options.extract.filter(|_| is_index(spec)).map(|_| html::KEY);
-        Layout { keeps_types, keeps_json, keeps_empty: is_index(spec), key, cqlsh_null, ..Layout::default() }
+        let keeps_null = is_index(spec) || matches!(Store::of(&spec.to), Some(Store::Mongodb | Store::Kafka));
+        Layout {
+            keeps_types,
+            keeps_json,
+            keeps_null,
+            keeps_empty: is_index(spec),
+            key,
+            cqlsh_null,
+            ..Layout::default()
+        }
     }
 
     fn add(&mut self, name: &str) {
@@ -436,6 +462,12 @@ impl Layout {
                     EdmType::String
                 });
                 implied.push((annotation, implied_type(edm_type, &slot.column)));
+            }
+        }
+        for index in &self.unused {
+            let Column { kind, is_required, .. } = self.slots[*index].column;
+            if kind == Kind::Json && !is_required {
+                row[*index].take_if(|value| *value == nulls::NULL);
             }
         }
         for (annotation, edm_type) in implied {

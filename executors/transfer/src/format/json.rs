@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 use crate::table::column::{Column, Kind};
 
 pub(crate) mod extended;
+pub(crate) mod nulls;
 mod splitter;
 mod writer;
 
@@ -84,7 +85,7 @@ impl<'de> Visitor<'de> for ObjectVisitor {
 }
 
 /// Converts a JSON value to the common row format, for a column of the destination. In a JSON column, `null`
-/// is a value like any other, and only a missing field is NULL.
+/// is a value like any other, except as [`nulls`] describes.
 pub(super) fn read_value(column: &Column, value: &RawValue) -> Result<Option<String>, String> {
     match value.get() {
         text if column.kind == Kind::Json => Ok(Some(text.to_owned())),

@@ -14,6 +14,7 @@ use super::{open_destination, stream};
 use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind};
 use crate::format::ExportedRows;
+use crate::format::json::nulls;
 use crate::spec::TransferSpec;
 use crate::spec::options::{NewColumns, RowsMode};
 use crate::table::column::{Column, Field};
@@ -137,15 +138,21 @@ pub(super) fn compare_export(
     let indexes = file.indexes();
     let mut digests = Digests::new()?;
     let columns: Vec<_> = indexes.iter().map(|index| source.columns().get(*index).cloned()).collect();
+    // A JSON file has `null` for a JSON column that is NULL in every row.
+    let mut unused: Vec<usize> = (0..indexes.len()).collect();
     source.with_rows(RejectedRows::default(), |next| {
         while let Some(row) = next()? {
+            unused.retain(|position| row[indexes[*position]].is_none());
             digests
                 .add(&digest(&columns, indexes.iter().map(|index| row[*index].as_deref())), Side::Source)?;
         }
         Ok(())
     })?;
     let mut meter = stream::Meter::new(None, 0);
-    while let Some(row) = file.next()? {
+    while let Some(mut row) = file.next()? {
+        for position in &unused {
+            row[*position].take_if(|value| *value == nulls::NULL);
+        }
         meter.add(row.iter().flatten().map(String::len).sum())?;
         digests.add(&digest(&columns, row.iter().map(Option::as_deref)), Side::Destination)?;
     }
