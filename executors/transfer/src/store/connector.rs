@@ -13,6 +13,7 @@ use berth_transfer_spec::connection::TlsMode;
 use tempfile::TempDir;
 
 use crate::error::{Error, Kind};
+use crate::report::Report;
 use crate::spec::Connection;
 use crate::spec::options::{Options, RowsMode};
 use crate::table::column::{Column, Field};
@@ -420,7 +421,7 @@ impl Destination for Connector {
         ReadBack::Scan(self)
     }
 
-    fn normalize(&mut self, rows: Vec<Row>) -> Result<Vec<Row>, Error> {
+    fn normalize(&mut self, _: &[Column], rows: Vec<Row>, _: &Report) -> Result<Vec<Row>, Error> {
         let columns = self.columns.clone().unwrap_or_default();
         if columns.iter().all(|column| column.kind != Type::Json) || !self.supports(Capability::Normalize)? {
             return Ok(rows);

@@ -8,9 +8,10 @@ use mysql::prelude::Queryable;
 use nix::sys::socket::{Shutdown, shutdown};
 
 use crate::error::{Error, Kind};
+use crate::report::Report;
 use crate::spec::Connection;
-use crate::table::column::{self, Column, Generated};
-use crate::table::rows::Rows;
+use crate::table::column::{self, Column, Generated, Restriction};
+use crate::table::rows::{Row, Rows};
 use crate::table::split::Splittable;
 use crate::table::{BUFFER_SIZE, Clock, Count, Export, Import, Omission, SqlTable, Table, rows, sql};
 pub(crate) use connect::connect;
@@ -19,6 +20,7 @@ use values::convert_row;
 
 mod connect;
 mod import;
+mod json;
 mod schema;
 mod session;
 mod split;
@@ -290,7 +292,11 @@ impl Table for Mysql {
             }
             let in_key = in_key.map(|position| position.saturating_sub(1));
             let generated = is_computed.then_some(Generated::Computed);
-            Column { is_required, key_position: in_key, generated, ..types::column(&name, &sql_type) }
+            let mut column = types::column(&name, &sql_type);
+            if column.kind == column::Kind::Json && !self.is_mariadb {
+                column.restriction = Some(Restriction::UniqueKeys);
+            }
+            Column { is_required, key_position: in_key, generated, ..column }
         });
         let columns: Vec<Column> = columns.collect();
         // No columns means that the table does not exist.
@@ -403,6 +409,18 @@ impl SqlTable for Mysql {
 
     fn write(&mut self, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
         import::import(self, rows, options)
+    }
+
+    fn predict_stored(
+        &mut self,
+        columns: &[Column],
+        mut rows: Vec<Row>,
+        report: &Report,
+    ) -> Result<Vec<Row>, Error> {
+        for change in json::find_changes(self, columns, &rows, report)? {
+            rows[change.row][change.column] = Some(change.stored);
+        }
+        Ok(rows)
     }
 
     fn commit_transaction(&mut self) -> Result<(), Error> {

@@ -59,8 +59,8 @@ pub(crate) trait Destination: Count {
     }
 
     /// Rewrites rows of the prepared columns as the store would return them, where it has its own idea of equal
-    /// values, such as sets in any order.
-    fn normalize(&mut self, rows: Vec<Row>) -> Result<Vec<Row>, Error> {
+    /// values, such as sets in any order. It reports the columns in which that changes a value.
+    fn normalize(&mut self, _: &[Column], rows: Vec<Row>, _: &Report) -> Result<Vec<Row>, Error> {
         Ok(rows)
     }
 

@@ -7,11 +7,12 @@ use berth_connector::{CheckpointUpdate, Checkpoints};
 
 use super::checkpoint::{Entry as _, Fields, Position, Watermark};
 use super::column::{self, Column};
-use super::rows::Rows;
+use super::rows::{Row, Rows};
 use super::schema::Schema;
 use super::split::{STAGING_PREFIX, Staging};
 use super::{Destination, Import, Layout, Omission, ReadBack, Table};
 use crate::error::{Error, Kind};
+use crate::report::Report;
 use crate::spec::options::Options;
 
 /// The table that holds the checkpoints and split plans of all tables in its schema.
@@ -44,6 +45,11 @@ pub(crate) trait SqlTable: Table + Destination + Schema + Staging {
 
     /// Opens a transaction and writes the rows. Returns the number of rows that the database has stored.
     fn write(&mut self, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error>;
+
+    /// See [`Destination::normalize`].
+    fn predict_stored(&mut self, _: &[Column], rows: Vec<Row>, _: &Report) -> Result<Vec<Row>, Error> {
+        Ok(rows)
+    }
 
     /// Advances the table's sequences past the written values, and commits.
     fn commit_transaction(&mut self) -> Result<(), Error>;
@@ -111,6 +117,10 @@ impl<T: SqlTable> Destination for T {
 
     fn read_back(&mut self) -> ReadBack<'_> {
         ReadBack::Scan(self)
+    }
+
+    fn normalize(&mut self, columns: &[Column], rows: Vec<Row>, report: &Report) -> Result<Vec<Row>, Error> {
+        self.predict_stored(columns, rows, report)
     }
 
     fn commit(&mut self, checkpoints: Option<CheckpointUpdate>) -> Result<(), Error> {

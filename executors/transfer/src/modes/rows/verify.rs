@@ -104,6 +104,8 @@ pub(super) fn compare(load: &mut Load<'_>, destination: &mut dyn Destination) ->
         load.with_rows(Purpose::Write, rejected.clone(), |next| index.compare(next, &mut import))?
     } else {
         let columns = stored_columns(load, destination)?;
+        let prepared = load.mapping.columns();
+        let spec = load.spec;
         let mut digests = Digests::new()?;
         load.with_rows(Purpose::Compare, rejected.clone(), |next| {
             loop {
@@ -111,7 +113,7 @@ pub(super) fn compare(load: &mut Load<'_>, destination: &mut dyn Destination) ->
                 if batch.is_empty() {
                     return Ok(());
                 }
-                for row in destination.normalize(batch)? {
+                for row in destination.normalize(&prepared, batch, &spec.report)? {
                     digests.add(&digest(&columns, row.iter().map(Option::as_deref)), Side::Source)?;
                 }
             }

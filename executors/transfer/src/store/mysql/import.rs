@@ -2,7 +2,7 @@
 
 use mysql::prelude::Queryable;
 
-use super::{Mysql, quoted, values};
+use super::{Mysql, json, quoted, values};
 use crate::error::{Error, Kind};
 use crate::spec::options::RowsMode;
 use crate::table::column::{self, Column};
@@ -35,7 +35,14 @@ const HARMLESS_WARNINGS: [u16; 3] = [1287, 1592, 1681];
 pub(super) fn import(table: &mut Mysql, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
     with_writer(table, options, |writer, options| {
         rows::in_batches(rows, |rows| {
-            rejected::insert_bisecting(rows, &mut options.rejected, &mut |rows| writer.try_write(rows))
+            let count =
+                rejected::insert_bisecting(rows, &mut options.rejected, &mut |rows| writer.try_write(rows))?;
+
+            // Another task may publish a split, so an `exact` one must fail before it is staged.
+            if !json::find_changes(writer.table, &writer.columns, rows, &options.report)?.is_empty() {
+                options.report.ensure_exact()?;
+            }
+            Ok(count)
         })
     })
 }
