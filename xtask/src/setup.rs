@@ -37,6 +37,7 @@ pub(crate) enum Prerequisite {
     MariaDb,
     /// The programs that back up and restore MariaDB.
     MariaDbClients,
+    Mysql,
     /// Microsoft's mock of SQL Server.
     MockMssql,
     /// `berth-connect`, next to `berth-transfer`.
@@ -177,6 +178,7 @@ impl Environment {
             Etcd => ("BERTH_TEST_ETCD", packages::conda(host, &["etcd=3.4"])?.join("bin/etcd")),
             MariaDbClients => return host.require(&[("mariadb-dump", "mariadb-client")]),
             MariaDb => ("BERTH_TEST_MARIADB", stores::mariadb(host)?),
+            Mysql => ("BERTH_TEST_MYSQL", stores::mysql(host)?),
             Kafka => ("BERTH_TEST_KAFKA", stores::kafka(host)?),
             MockMssql => ("BERTH_TEST_MOCK_MSSQL", stores::mock_mssql(host)?),
             MongoDb => ("BERTH_TEST_MONGODB", stores::mongodb(host)?),

@@ -22,6 +22,7 @@ const FAKE_GCS: &str = "github.com/fsouza/fake-gcs-server@v1.56.1";
 /// The independent client with which tests inspect object stores.
 const RCLONE: &str = "rclone=1.73.3";
 const MONGODB: &str = "mongodb=8.0";
+const MYSQL: [&str; 2] = ["mysql-server=8.4", "mysql-client=8.4"];
 const KAFKA: &str = "org.apache.kafka:kafka_2.13:4.1.1";
 const CASSANDRA: &str = "org.apache.cassandra:cassandra-all:5.0.5";
 /// The independent clients with which tests inspect the stores of connectors, and a parser of SQL.
@@ -57,6 +58,11 @@ pub(super) fn mariadb(host: &Host) -> Result<PathBuf> {
         ("my_print_defaults", "mariadb-client-core"),
     ])?;
     find("mariadbd").context("cannot find mariadbd")
+}
+
+/// Returns the directory that contains `mysqld` and `mysql`.
+pub(super) fn mysql(host: &Host) -> Result<PathBuf> {
+    Ok(packages::conda(host, &MYSQL)?.join("bin"))
 }
 
 /// Builds the program that serves canned responses with Microsoft's mock of SQL Server.

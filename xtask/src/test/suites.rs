@@ -251,6 +251,11 @@ pub(super) const SUITES: &[Suite] = &[
         ],
     },
     Suite {
+        name: "mysql",
+        about: "the table tests with MySQL in place of MariaDB",
+        steps: &[tests("mysql", 6, &[Mysql, Postgres, StoreTools], "integration", &["tables::on_mysql::"])],
+    },
+    Suite {
         name: "stores",
         about: "transfers against PostgreSQL, MariaDB, Azurite, SeaweedFS, fake-gcs-server and OpenSSH",
         steps: &[

@@ -4,6 +4,7 @@
 //! Each test starts the servers once, and runs a group of cases against them.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
@@ -14,9 +15,11 @@ use crate::support::{Run, stdout_of};
 
 mod absent_fields;
 mod conversions;
+mod everyday_files;
 mod exports;
 mod incremental;
 mod omissions;
+mod on_mysql;
 mod partitions;
 mod preservation;
 mod rows;
@@ -25,14 +28,18 @@ mod settings;
 mod splits;
 
 /// The servers, with the connections `a` and `b` to two PostgreSQL databases, `reader` to `a` as an ordinary
-/// role, and `shop` to MariaDB.
+/// role, and `shop` to MariaDB or MySQL.
 struct Servers(Databases);
 
 type Case = fn(&Servers) -> Result<()>;
 
-/// Runs all cases, and reports every one that fails.
 fn run_cases(cases: &[Case]) -> Result<()> {
     let Some(databases) = Databases::start()? else { return Ok(()) };
+    run_cases_on(databases, cases)
+}
+
+/// Runs all cases, and reports every one that fails.
+fn run_cases_on(databases: Databases, cases: &[Case]) -> Result<()> {
     for statement in ["CREATE DATABASE a", "CREATE DATABASE b", "CREATE ROLE reader LOGIN"] {
         databases.pg(statement)?;
     }
@@ -53,11 +60,27 @@ fn run_cases(cases: &[Case]) -> Result<()> {
 }
 
 impl Servers {
+    fn is_mysql(&self) -> bool {
+        self.0.mysql_client.is_some()
+    }
+
+    /// Returns a relation whose column `seq` has the numbers from 1 to `count`.
+    fn numbers(&self, connection: &str, count: u32) -> String {
+        match connection {
+            "shop" if self.is_mysql() => format!(
+                "(WITH RECURSIVE s (seq) AS (SELECT 1 UNION ALL SELECT seq + 1 FROM s WHERE seq < {count}) \
+                 SELECT seq FROM s) AS numbers"
+            ),
+            "shop" => format!("seq_1_to_{count}"),
+            _ => format!("generate_series(1, {count}) AS seq"),
+        }
+    }
+
     /// Runs SQL with the client of a connection. Returns the rows separated by `;`, and their values by `|`.
     fn sql(&self, connection: &str, text: &str) -> Result<String> {
         let mut client;
         if connection == "shop" {
-            client = Command::new("mariadb");
+            client = Command::new(self.0.mysql_client.as_deref().unwrap_or(Path::new("mariadb")));
             client.args([
                 "--no-defaults",
                 "-h127.0.0.1",

@@ -3,7 +3,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use anyhow::{Context as _, Result, ensure};
@@ -26,6 +26,8 @@ pub(crate) struct Databases {
     pub(crate) home: TempDir,
     pub(crate) postgres: Server,
     pub(crate) mariadb: Server,
+    /// The path of `mysql`, if MySQL takes the place of MariaDB.
+    pub(crate) mysql_client: Option<PathBuf>,
 }
 
 impl Databases {
@@ -36,17 +38,27 @@ impl Databases {
 
     /// Like [`Databases::start`], with further arguments for MariaDB.
     pub(crate) fn start_with(mariadb_arguments: &[String]) -> Result<Option<Databases>> {
-        let (Some(postgres), Some(mariadb)) =
-            (require_variable("BERTH_TEST_POSTGRES"), require_variable("BERTH_TEST_MARIADB"))
-        else {
-            return Ok(None);
-        };
+        let Some(program) = require_variable("BERTH_TEST_MARIADB") else { return Ok(None) };
+        Databases::start_both(|home| start_mariadb(&program, home, mariadb_arguments), None)
+    }
+
+    /// Like [`Databases::start`], with MySQL in place of MariaDB.
+    pub(crate) fn start_with_mysql() -> Result<Option<Databases>> {
+        let Some(bin_dir) = require_variable("BERTH_TEST_MYSQL") else { return Ok(None) };
+        Databases::start_both(|home| start_mysql(&bin_dir, home), Some(bin_dir.join("mysql")))
+    }
+
+    fn start_both(
+        start_other: impl FnOnce(&Path) -> Result<Server>,
+        mysql_client: Option<PathBuf>,
+    ) -> Result<Option<Databases>> {
+        let Some(postgres) = require_variable("BERTH_TEST_POSTGRES") else { return Ok(None) };
         let home = tempfile::tempdir()?;
         // When the test runs as root, the servers run as other users and need access to this directory.
         fs::set_permissions(home.path(), Permissions::from_mode(0o755))?;
         let postgres = start_postgres(&postgres, home.path())?;
-        let mariadb = start_mariadb(&mariadb, home.path(), mariadb_arguments)?;
-        let databases = Databases { home, postgres, mariadb };
+        let mariadb = start_other(home.path())?;
+        let databases = Databases { home, postgres, mariadb, mysql_client };
         wait_for("PostgreSQL", || databases.pg("SELECT 1").ok())?;
         let user = "CREATE DATABASE shop; CREATE USER berth IDENTIFIED BY 'it''s \\\\ secret'; GRANT ALL ON *.* TO berth";
         databases.maria(user)?;
@@ -160,4 +172,24 @@ fn start_mariadb(program: &Path, home: &Path, further: &[String]) -> Result<Serv
     server.args(&arguments).args(further).args(["--bind-address=127.0.0.1", "--skip-name-resolve", &socket]);
     server.args([&format!("--port={port}"), "--innodb-flush-log-at-trx-commit=0"]).current_dir(&data);
     Server::start(&mut server, port, &home.join("mariadb.log"), Signal::SIGKILL)
+}
+
+fn start_mysql(bin_dir: &Path, home: &Path) -> Result<Server> {
+    let data = home.join("mysql");
+    let mysqld = || {
+        let mut command = Command::new(bin_dir.join("mysqld"));
+        command.arg("--no-defaults").current_dir(home);
+        command.args([format!("--datadir={}", data.display()), format!("--tmpdir={}", home.display())]);
+        command.args(["--secure-file-priv=NULL", "--innodb-flush-log-at-trx-commit=0", "--sync-binlog=0"]);
+        // Other users may be unable to read the installation.
+        command.args(Uid::effective().is_root().then_some("--user=root"));
+        command
+    };
+    ensure_success(&mysqld().arg("--initialize-insecure").output()?)?;
+
+    let port = free_port();
+    let mut server = mysqld();
+    server.args([format!("--port={port}"), format!("--socket={}", data.join("socket").display())]);
+    server.args(["--bind-address=127.0.0.1", "--loose-mysqlx=OFF", "--cte-max-recursion-depth=100000"]);
+    Server::start(&mut server, port, &home.join("mysql.log"), Signal::SIGKILL)
 }

@@ -2,25 +2,27 @@
 
 use anyhow::{Result, ensure};
 
-use super::{Servers, run_cases};
+use super::{Case, Servers, run_cases};
 use crate::support::Run;
 
 const WITH_MAIL: &str = r#"{"id":1,"name":"Ann","mail":"ann@x"}"#;
 const WITHOUT_MAIL: &str = r#"{"id":1,"name":"Anna"}"#;
 
+pub(super) const CASES: &[Case] = &[
+    field_of_an_earlier_load_becomes_null,
+    digits_in_a_path_do_not_make_another_source,
+    declared_field_becomes_null,
+    required_column_has_a_remedy,
+    numbered_feeds_keep_their_own_columns,
+    unwritten_column_keeps_its_value_and_default,
+    another_source_leaves_the_column_and_warns,
+    transformations_accept_an_absent_field,
+    strings_stay_strings_in_a_json_column,
+];
+
 #[test]
 fn destination_decides_the_columns() -> Result<()> {
-    run_cases(&[
-        field_of_an_earlier_load_becomes_null,
-        digits_in_a_path_do_not_make_another_source,
-        declared_field_becomes_null,
-        required_column_has_a_remedy,
-        numbered_feeds_keep_their_own_columns,
-        unwritten_column_keeps_its_value_and_default,
-        another_source_leaves_the_column_and_warns,
-        transformations_accept_an_absent_field,
-        strings_stay_strings_in_a_json_column,
-    ])
+    run_cases(CASES)
 }
 
 /// A table of users in one of the databases.

@@ -4,24 +4,26 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use super::{Servers, run_cases};
+use super::{Case, Servers, run_cases};
 use crate::support::stdout_of;
+
+pub(super) const CASES: &[Case] = &[
+    widened_source_column_needs_a_cast,
+    narrower_types_fail_in_both_databases,
+    ambiguous_dates_need_a_format,
+    bits_and_bytes_are_not_reinterpreted,
+    postgres_does_not_guess_or_round_its_own_types,
+    mariadb_values_have_rules,
+    postgres_types_have_default_mappings,
+    new_columns_are_added_ignored_or_refused,
+    lookup_matches_like_a_join,
+    mask_is_a_keyed_hash,
+    verification_compares_values_between_databases,
+];
 
 #[test]
 fn values_are_kept_or_cast() -> Result<()> {
-    run_cases(&[
-        widened_source_column_needs_a_cast,
-        narrower_types_fail_in_both_databases,
-        ambiguous_dates_need_a_format,
-        bits_and_bytes_are_not_reinterpreted,
-        postgres_does_not_guess_or_round_its_own_types,
-        mariadb_values_have_rules,
-        postgres_types_have_default_mappings,
-        new_columns_are_added_ignored_or_refused,
-        lookup_matches_like_a_join,
-        mask_is_a_keyed_hash,
-        verification_compares_values_between_databases,
-    ])
+    run_cases(CASES)
 }
 
 fn widened_source_column_needs_a_cast(servers: &Servers) -> Result<()> {
@@ -157,7 +159,7 @@ fn postgres_does_not_guess_or_round_its_own_types(servers: &Servers) -> Result<(
 fn mariadb_values_have_rules(servers: &Servers) -> Result<()> {
     servers.sql(
         "shop",
-        "CREATE TABLE odd (day date NOT NULL, flag tinyint(1), level tinyint(1), note text); \
+        "SET sql_mode = ''; CREATE TABLE odd (day date NOT NULL, flag tinyint(1), level tinyint(1), note text); \
          INSERT INTO odd VALUES ('0000-00-00', 2, 2, concat('a', char(0), 'b'))",
     )?;
     let route = "mysql://shop/odd -> pg://b/odd";
@@ -188,7 +190,7 @@ fn postgres_types_have_default_mappings(servers: &Servers) -> Result<()> {
     servers.copy("pg://a/kinds -> mysql://shop/kinds", "verify read_back", 0, "and read back")?;
     servers.expect(
         "shop",
-        "SELECT k, c, n = 1.25, e, d, l, i, v, m FROM kinds",
+        "SELECT k, c, n = 1.25, e, d, replace(l, ' ', ''), i, v, m FROM kinds",
         r#"k|DE|1|ok|3.50|[1,null]|10.0.0.0/8|1 day|["ok"]"#,
     )?;
     servers.sql("a", "ALTER TABLE kinds DROP m")?;

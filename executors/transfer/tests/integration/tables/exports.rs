@@ -2,13 +2,16 @@
 
 use anyhow::{Result, ensure};
 
-use super::{Servers, run_cases};
+use super::{Case, Servers, run_cases};
 
 const READ_BACK: &str = "verify read_back";
 
+pub(super) const CASES: &[Case] =
+    &[every_format_matches_its_source, unusual_tables_match, other_values_are_not_published];
+
 #[test]
 fn exports_are_counted_and_read_back() -> Result<()> {
-    run_cases(&[every_format_matches_its_source, unusual_tables_match, other_values_are_not_published])
+    run_cases(CASES)
 }
 
 fn every_format_matches_its_source(servers: &Servers) -> Result<()> {

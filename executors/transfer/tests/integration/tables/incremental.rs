@@ -2,25 +2,27 @@
 
 use anyhow::Result;
 
-use super::{Servers, run_cases, settings};
+use super::{Case, Servers, run_cases, settings};
 
 const INCREMENTAL: &str = "rows merge; newer_by at";
 
+pub(super) const CASES: &[Case] = &[
+    future_row_does_not_stop_the_load,
+    late_rows_are_found,
+    each_source_has_its_own_watermark,
+    changes_on_either_side_cause_a_full_load,
+    rejected_rows_are_reported_until_they_are_stored,
+    wider_column_causes_a_full_load,
+    outlier_does_not_stop_the_load,
+    // These change the servers, so they come last.
+    settings::local_time_zone_is_kept,
+    settings::local_clock_bounds_the_watermark,
+    settings::server_limits_do_not_cut_results,
+];
+
 #[test]
 fn incremental_loads_miss_no_rows() -> Result<()> {
-    run_cases(&[
-        future_row_does_not_stop_the_load,
-        late_rows_are_found,
-        each_source_has_its_own_watermark,
-        changes_on_either_side_cause_a_full_load,
-        rejected_rows_are_reported_until_they_are_stored,
-        wider_column_causes_a_full_load,
-        outlier_does_not_stop_the_load,
-        // These change the servers, so they come last.
-        settings::local_time_zone_is_kept,
-        settings::local_clock_bounds_the_watermark,
-        settings::server_limits_do_not_cut_results,
-    ])
+    run_cases(CASES)
 }
 
 fn future_row_does_not_stop_the_load(servers: &Servers) -> Result<()> {

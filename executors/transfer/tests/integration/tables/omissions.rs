@@ -2,20 +2,22 @@
 
 use anyhow::Result;
 
-use super::{Servers, run_cases};
+use super::{Case, Servers, run_cases};
+
+pub(super) const CASES: &[Case] = &[
+    parent_includes_the_rows_of_its_descendants,
+    empty_parent_exports_the_rows_of_its_children,
+    schema_copy_has_each_inherited_row_once,
+    loading_a_parent_keeps_the_rows_of_its_children,
+    large_objects_are_reported,
+    table_formats_are_refused,
+    ordinary_metadata_is_not_a_table_format,
+    constraints_are_reported_when_the_table_is_created,
+];
 
 #[test]
 fn nothing_is_omitted_silently() -> Result<()> {
-    run_cases(&[
-        parent_includes_the_rows_of_its_descendants,
-        empty_parent_exports_the_rows_of_its_children,
-        schema_copy_has_each_inherited_row_once,
-        loading_a_parent_keeps_the_rows_of_its_children,
-        large_objects_are_reported,
-        table_formats_are_refused,
-        ordinary_metadata_is_not_a_table_format,
-        constraints_are_reported_when_the_table_is_created,
-    ])
+    run_cases(CASES)
 }
 
 /// Creates a schema in which `parent` has the ID 1, its child 2 to 90, and its grandchild 91 to 100.

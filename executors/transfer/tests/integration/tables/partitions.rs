@@ -2,18 +2,20 @@
 
 use anyhow::Result;
 
-use super::{Servers, run_cases};
+use super::{Case, Servers, run_cases};
+
+pub(super) const CASES: &[Case] = &[
+    each_level_is_a_column,
+    values_are_decoded_and_keep_their_zeros,
+    partition_can_be_renamed_into_a_key,
+    column_may_also_be_in_the_file,
+    single_partition_fills_its_column,
+    transactional_table_is_refused,
+];
 
 #[test]
 fn partition_directories_become_columns() -> Result<()> {
-    run_cases(&[
-        each_level_is_a_column,
-        values_are_decoded_and_keep_their_zeros,
-        partition_can_be_renamed_into_a_key,
-        column_may_also_be_in_the_file,
-        single_partition_fills_its_column,
-        transactional_table_is_refused,
-    ])
+    run_cases(CASES)
 }
 
 /// Writes a file with one `id` to each partition, counting from 1, below `TABLE_csv/` and `TABLE_ndjson/`. Returns the

@@ -2,23 +2,27 @@
 
 use anyhow::{Result, ensure};
 
-use super::{Servers, run_cases};
+use super::{Case, Servers, run_cases};
 
 /// The scheme and the connection of each destination.
 const DATABASES: [(&str, &str); 2] = [("pg", "b"), ("mysql", "shop")];
 
+pub(super) const CASES: &[Case] = &[
+    leading_zeros_need_a_cast,
+    verification_compares_with_the_source_value,
+    ordinary_numbers_need_no_cast,
+    codes_that_are_equal_as_numbers_stay_text,
+    characters_in_the_character_set_are_kept,
+    large_float_becomes_its_exact_integer,
+    integer_must_fit_a_float_exactly,
+    query_keeps_its_order,
+];
+
 #[test]
 fn values_are_preserved_or_rejected() -> Result<()> {
-    run_cases(&[
-        leading_zeros_need_a_cast,
-        verification_compares_with_the_source_value,
-        ordinary_numbers_need_no_cast,
-        codes_that_are_equal_as_numbers_stay_text,
-        bytes_outside_the_character_set_are_rejected,
-        large_float_becomes_its_exact_integer,
-        integer_must_fit_a_float_exactly,
-        query_keeps_its_order,
-    ])
+    // MySQL checks the literal with which this case stores an invalid byte.
+    let only_mariadb: &[Case] = &[bytes_outside_the_character_set_are_rejected];
+    run_cases(&[CASES, only_mariadb].concat())
 }
 
 fn leading_zeros_need_a_cast(servers: &Servers) -> Result<()> {
@@ -98,7 +102,11 @@ fn bytes_outside_the_character_set_are_rejected(servers: &Servers) -> Result<()>
     for destination in ["pg://b/cafes", "mysql://shop/cafes_copy", "cafes.csv"] {
         servers.copy(&format!("mysql://shop/cafes -> {destination}"), "", 79, "")?;
     }
-    // Neither a real question mark nor the same byte in Latin-1 is an error.
+    Ok(())
+}
+
+/// Neither a real question mark nor the same byte in Latin-1 is an error.
+fn characters_in_the_character_set_are_kept(servers: &Servers) -> Result<()> {
     servers.sql(
         "shop",
         "CREATE TABLE menus (question varchar(9) CHARSET ascii, answer varchar(9) CHARSET latin1); \

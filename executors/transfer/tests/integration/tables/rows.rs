@@ -2,26 +2,28 @@
 
 use anyhow::{Result, ensure};
 
-use super::{Servers, run_cases};
+use super::{Case, Servers, run_cases};
+
+pub(super) const CASES: &[Case] = &[
+    generated_columns_are_copied_unless_the_destination_computes_them,
+    row_security_needs_consent,
+    inherited_rows_stay_in_their_table,
+    keys_that_collide_are_named,
+    included_columns_are_not_part_of_the_key,
+    sequences_continue_after_the_copied_rows,
+    triggers_cannot_drop_or_keep_rows_unnoticed,
+    empty_source_does_not_empty_a_table,
+    column_privileges_do_not_hide_columns,
+    replace_cannot_reach_other_tables,
+    hidden_files_are_skipped,
+    long_names_are_not_truncated,
+    id_is_the_key_of_a_new_table,
+    missing_table_gets_types_that_hold_the_values_of_files,
+];
 
 #[test]
 fn rows_are_neither_hidden_nor_collapsed() -> Result<()> {
-    run_cases(&[
-        generated_columns_are_copied_unless_the_destination_computes_them,
-        row_security_needs_consent,
-        inherited_rows_stay_in_their_table,
-        keys_that_collide_are_named,
-        included_columns_are_not_part_of_the_key,
-        sequences_continue_after_the_copied_rows,
-        triggers_cannot_drop_or_keep_rows_unnoticed,
-        empty_source_does_not_empty_a_table,
-        column_privileges_do_not_hide_columns,
-        replace_cannot_reach_other_tables,
-        hidden_files_are_skipped,
-        long_names_are_not_truncated,
-        id_is_the_key_of_a_new_table,
-        missing_table_gets_types_that_hold_the_values_of_files,
-    ])
+    run_cases(CASES)
 }
 
 fn id_is_the_key_of_a_new_table(servers: &Servers) -> Result<()> {

@@ -2,17 +2,19 @@
 
 use anyhow::{Result, ensure};
 
-use super::{Servers, run_cases};
+use super::{Case, Servers, run_cases};
 use crate::support::wait_for;
+
+pub(super) const CASES: &[Case] = &[
+    postgres_keeps_its_own_definitions,
+    schema_goes_to_mariadb_and_back,
+    violation_changes_no_table,
+    all_tables_are_from_one_snapshot,
+];
 
 #[test]
 fn schema_is_copied_with_its_constraints() -> Result<()> {
-    run_cases(&[
-        postgres_keeps_its_own_definitions,
-        schema_goes_to_mariadb_and_back,
-        violation_changes_no_table,
-        all_tables_are_from_one_snapshot,
-    ])
+    run_cases(CASES)
 }
 
 /// A cycle of foreign keys, one to the same table, one to a unique text column, and one with two columns.
@@ -137,9 +139,8 @@ fn violation_changes_no_table(servers: &Servers) -> Result<()> {
 }
 
 fn all_tables_are_from_one_snapshot(servers: &Servers) -> Result<()> {
-    for (connection, scheme, numbers) in
-        [("a", "pg", "generate_series(1, 5000) AS seq"), ("shop", "mysql", "seq_1_to_5000")]
-    {
+    for (connection, scheme) in [("a", "pg"), ("shop", "mysql")] {
+        let numbers = servers.numbers(connection, 5000);
         let name = format!("busy_{scheme}");
         servers.sql(
             connection,

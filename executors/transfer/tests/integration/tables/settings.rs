@@ -29,7 +29,7 @@ pub(super) fn local_time_zone_is_kept(servers: &Servers) -> Result<()> {
             &format!(
                 "CREATE TABLE z (at {sql_type}); CREATE VIEW zv AS SELECT at, cast(at AS date) AS day FROM z; \
                  INSERT INTO z VALUES ('2025-11-02 02:00:00.000001'), ('2025-11-02 05:30'), ('2025-11-02 06:30'), (NULL); \
-                 CREATE TABLE zd (at {sql_type}, n int, loaded {local_type} DEFAULT now(), utc {sql_type} DEFAULT now())"
+                 CREATE TABLE zd (at {sql_type}, n int, loaded {local_type} DEFAULT now(), utc {sql_type} DEFAULT current_timestamp(6))"
             ),
         )?;
         for query in ["", "query SELECT at, cast(at AS date) AS day FROM z"] {
@@ -49,7 +49,7 @@ pub(super) fn local_time_zone_is_kept(servers: &Servers) -> Result<()> {
         "column `loaded` is evaluated in UTC",
     )?;
     servers.expect("shop", "SELECT count(DISTINCT at) FROM zd JOIN z USING (at)", "3")?;
-    servers.sql("shop", "INSERT INTO z VALUES (0)")?;
+    servers.sql("shop", "SET sql_mode = ''; INSERT INTO z VALUES (0)")?;
     servers.copy("mysql://shop/z -> pg://b/z", "", 79, "is a zero date")?;
     let query = "query SELECT at, ARRAY[at] AS list, tstzrange(at, NULL) AS span, timestamptz 'infinity' AS never, \
                  timestamptz '0044-03-15 12:00+00 BC' AS ides FROM z";
@@ -84,7 +84,7 @@ pub(super) fn local_clock_bounds_the_watermark(servers: &Servers) -> Result<()> 
 pub(super) fn server_limits_do_not_cut_results(servers: &Servers) -> Result<()> {
     servers.sql(
         "shop",
-        "CREATE TABLE cut (note text) SELECT 'abc' AS note FROM seq_1_to_3; \
+        "CREATE TABLE cut (note text); INSERT INTO cut VALUES ('abc'), ('abc'), ('abc'); \
          SET GLOBAL sql_select_limit = 1, GLOBAL group_concat_max_len = 4, GLOBAL sql_mode = 'ANSI'",
     )?;
     let route = "mysql://shop/cut -> pg://b/cut";

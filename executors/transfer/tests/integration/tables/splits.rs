@@ -7,29 +7,33 @@ use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{Servers, run_cases};
+use super::{Case, Servers, run_cases};
 use crate::support::{Run, wait_for};
+
+pub(super) const CASES: &[Case] = &[
+    tasks_of_an_array_share_the_splits_and_one_snapshot,
+    tasks_that_run_one_after_another_append_once,
+    any_indexed_column_divides_the_rows,
+    merge_reports_the_casts_of_all_splits,
+    count_without_effect_is_reported,
+];
 
 #[test]
 fn split_load_publishes_every_row_once() -> Result<()> {
-    run_cases(&[
-        tasks_of_an_array_share_the_splits_and_one_snapshot,
-        tasks_that_run_one_after_another_append_once,
-        any_indexed_column_divides_the_rows,
-        merge_reports_the_casts_of_all_splits,
-        count_without_effect_is_reported,
-    ])
+    run_cases(CASES)
 }
+
+pub(super) const INTERRUPTIONS: &[Case] = &[
+    twenty_kills_lose_no_finished_split,
+    row_whose_key_moves_between_attempts_is_kept,
+    later_load_waits_for_a_running_one_and_discards_an_abandoned_one,
+    failed_load_leaves_nothing,
+    later_attempt_replaces_a_frozen_one,
+];
 
 #[test]
 fn interrupted_split_load_continues_or_is_cleaned_up() -> Result<()> {
-    run_cases(&[
-        twenty_kills_lose_no_finished_split,
-        row_whose_key_moves_between_attempts_is_kept,
-        later_load_waits_for_a_running_one_and_discards_an_abandoned_one,
-        failed_load_leaves_nothing,
-        later_attempt_replaces_a_frozen_one,
-    ])
+    run_cases(INTERRUPTIONS)
 }
 
 /// One end of a load.
@@ -76,11 +80,7 @@ impl<'a> Load<'a> {
     /// Creates the source with the keys 10, 20, 30 and so on, and about 200 bytes in each row.
     fn new(servers: &'a Servers, from: Side, to: Side, name: &str, rows: u32) -> Result<Load<'a>> {
         let name = format!("{name}_{}_{}", from.scheme, to.scheme);
-        let numbers = if from.scheme == "pg" {
-            format!("generate_series(1, {rows}) AS seq")
-        } else {
-            format!("seq_1_to_{rows}")
-        };
+        let numbers = servers.numbers(from.connection, rows);
         servers.sql(
             from.connection,
             &format!(

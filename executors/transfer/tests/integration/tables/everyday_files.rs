@@ -1,0 +1,109 @@
+//! The files that common programs write load without options, and JSON columns keep their values.
+
+use anyhow::Result;
+
+use super::{Case, Servers, run_cases};
+
+/// The scheme and the connection of each destination.
+const DATABASES: [(&str, &str); 2] = [("pg", "b"), ("mysql", "shop")];
+
+pub(super) const CASES: &[Case] = &[
+    unusable_names_are_replaced_alike_in_every_run,
+    numbers_in_any_notation_are_numbers,
+    column_in_another_case_keeps_its_type,
+    unused_json_column_does_not_get_its_default,
+    changes_to_documents_are_reported,
+];
+
+#[test]
+fn everyday_files_need_no_options() -> Result<()> {
+    run_cases(CASES)
+}
+
+fn unusable_names_are_replaced_alike_in_every_run(servers: &Servers) -> Result<()> {
+    let long = "q".repeat(69);
+    servers.write("first.csv", &format!(",score,score,{long}a,{long}b,xmin,N,n\n1,2,3,4,5,6,7,8\n"))?;
+    servers.write("second.csv", &format!(",score,score,{long}b,{long}a,xmin,n,N\n2,2,3,5,\"\",6,8,7\n"))?;
+
+    for (scheme, connection) in DATABASES {
+        for file in ["first.csv", "second.csv"] {
+            let route = format!("{file} -> {scheme}://{connection}/survey");
+            servers.copy(&route, "rows append; verify read_back", 0, "is named `score_2`")?;
+        }
+        servers.expect(
+            connection,
+            "SELECT * FROM survey ORDER BY column1",
+            "1|2|3|4|5|6|7|8;2|2|3|NULL|5|6|7|8",
+        )?;
+    }
+    Ok(())
+}
+
+fn numbers_in_any_notation_are_numbers(servers: &Servers) -> Result<()> {
+    servers.write(
+        "numbers.csv",
+        "a,b,c,d,e,f\n9,9,\"9\", 9,9,9\n10,10,\"10\",+10.,1.0E1,10\n.5,10.0,\"\",-0.0,1e-300,NA\n",
+    )?;
+
+    for (scheme, connection) in DATABASES {
+        let route = format!("numbers.csv -> {scheme}://{connection}/numbers");
+        servers
+            .copy(&route, "verify read_back", 0, "column `f` becomes text")?
+            .expect_output("altered", 1)?;
+
+        let query = "SELECT round(max(a) + max(b) + max(c) + max(d) + max(e)), count(c), max(f) FROM numbers";
+        servers.expect(connection, query, "50|2|NA")?;
+    }
+    Ok(())
+}
+
+fn column_in_another_case_keeps_its_type(servers: &Servers) -> Result<()> {
+    servers.sql("shop", "CREATE TABLE spelled (Code json, Other json, Land text)")?;
+    servers.write("land=NL/a.ndjson", r#"{"code":"123","old":"true"}"#)?;
+
+    servers.copy("land=NL/a.ndjson -> mysql://shop/spelled", "rename old=other; exact true", 0, "")?;
+    servers.expect("shop", "SELECT * FROM spelled", r#""123"|"true"|NL"#)
+}
+
+fn unused_json_column_does_not_get_its_default(servers: &Servers) -> Result<()> {
+    servers.sql(
+        "a",
+        "CREATE TABLE docs (id int, doc jsonb); INSERT INTO docs VALUES (1, NULL), (2, NULL), (3, 'null')",
+    )?;
+    servers.sql("b", "CREATE TABLE docs (id int, doc jsonb DEFAULT '{}', own jsonb DEFAULT '[]')")?;
+    let export = |file: &str, ids: &str, code: i32| {
+        let options = format!("query SELECT * FROM docs WHERE id IN ({ids}); exact true; verify read_back");
+        servers.copy(&format!("pg://a -> docs/{file}"), &options, code, "")
+    };
+
+    export("unused.ndjson", "1, 2", 0)?;
+    servers.copy("docs/ -> pg://b/docs", "exact true", 0, "")?;
+    servers.expect("b", "TABLE docs ORDER BY id", "1|NULL|[];2|NULL|[]")?;
+
+    export("mixed.json", "2, 3", 0)?;
+    servers.copy("docs/ -> pg://b/docs", "exact true", 0, "")?;
+    servers.expect("b", "SELECT doc FROM docs ORDER BY id", "NULL;NULL;NULL;null")?;
+
+    export("ambiguous.ndjson", "3", 79)?.expect(79, "cannot be told from NULL").map(drop)
+}
+
+fn changes_to_documents_are_reported(servers: &Servers) -> Result<()> {
+    let copy = |document: &str, option: &str, code: i32, text: &str| {
+        let options = format!("query SELECT '{document}'::json AS doc; {option}");
+        servers.copy("pg://a -> mysql://shop/amounts", &options, code, text)
+    };
+    let long = r#"{"amount": 12345678901234567.89}"#;
+    let repeated = r#"{"a": 1, "a": 2}"#;
+
+    copy("[19.90, 1e3, 18446744073709551615]", "exact true; verify read_back", 0, "")?;
+    if !servers.is_mysql() {
+        copy(repeated, "exact true", 0, "")?;
+        copy(long, "exact true", 0, "")?;
+        return servers.expect("shop", "SELECT doc FROM amounts", long);
+    }
+
+    copy(repeated, "", 79, "several members with the same name")?;
+    copy(long, "exact true", 79, "altered column `doc`")?;
+    servers.expect("shop", "SELECT json_length(doc) FROM amounts", "3")?;
+    copy(long, "verify read_back", 0, "altered column `doc`").map(drop)
+}
