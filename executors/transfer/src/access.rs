@@ -28,6 +28,7 @@ use crate::error::{Error, Kind, Origin};
 use crate::spec::Connection;
 pub(crate) use credential::Credential;
 use renewal::Renewing;
+pub(crate) use shared_key::AccountKey;
 use tls::Tls;
 
 /// The TLS settings and credentials of a connection. Clones share their tokens.
@@ -118,7 +119,7 @@ impl Access {
                 *request.uri_mut() = url.parse().map_err(|_| cannot_sign("the SAS token is malformed"))?;
                 Ok(())
             }
-            Credential::AzureKey { hmac, .. } => shared_key::sign(request, self.store, &self.account, hmac),
+            Credential::AzureKey(key) => shared_key::sign(request, self.store, &self.account, key),
             Credential::Aws(credential) => {
                 // A payload needs no signature, because it carries its own checksum.
                 let authorizer = AwsAuthorizer::new(credential, "s3", &self.region).with_sign_payload(false);

@@ -7,11 +7,10 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use berth_transfer_spec::Store;
 use berth_transfer_spec::connection::Auth;
 use object_store::aws::AwsCredential;
-use object_store::azure::{AzureAccessKey, AzureCredential};
 use percent_encoding::percent_decode_str;
-use ring::hmac;
 use serde::{Deserialize, Serialize};
 
+use super::AccountKey;
 use crate::error::Error;
 use crate::spec::Connection;
 
@@ -24,11 +23,7 @@ pub(crate) enum Credential {
     Bearer(String),
     /// An Azure shared access signature: a query string without the `?`.
     Sas(String),
-    /// An Azure storage account key, for the library's signatures and for our own.
-    AzureKey {
-        shared_key: AzureCredential,
-        hmac: hmac::Key,
-    },
+    AzureKey(AccountKey),
     Aws(AwsCredential),
 }
 
@@ -60,7 +55,8 @@ impl Credential {
             }
             Store::Azure | Store::AzureTable | Store::AzureQueue => {
                 connection.require("account")?;
-                azure_key(secret)
+                AccountKey::parse(secret)
+                    .map(Credential::AzureKey)
                     .ok_or_else(|| malformed("a storage account key, or a SAS token with `sig=`"))
             }
             // Its client adds the credentials itself, because a DataNode must not receive them.
@@ -74,12 +70,6 @@ impl Credential {
             })),
         }
     }
-}
-
-fn azure_key(secret: &str) -> Option<Credential> {
-    let bytes = BASE64.decode(secret).ok().filter(|key| !key.is_empty())?;
-    let shared_key = AzureCredential::AccessKey(AzureAccessKey::try_new(secret).ok()?);
-    Some(Credential::AzureKey { shared_key, hmac: hmac::Key::new(hmac::HMAC_SHA256, &bytes) })
 }
 
 /// Returns the AWS access key in a connection, with its session token if `auth` is [`Auth::Session`].

@@ -28,11 +28,28 @@ const STANDARD_HEADERS: [&str; 11] = [
     "range",
 ];
 
+/// The key of a storage account, which signs requests and shared access signatures.
+pub(crate) struct AccountKey(hmac::Key);
+
+impl AccountKey {
+    /// Decodes a key from Base64.
+    pub(super) fn parse(text: &str) -> Option<AccountKey> {
+        let bytes = BASE64.decode(text).ok().filter(|bytes| !bytes.is_empty())?;
+        Some(AccountKey(hmac::Key::new(hmac::HMAC_SHA256, &bytes)))
+    }
+
+    /// Returns the signature of a text, in Base64.
+    pub(crate) fn sign(&self, text: &str) -> String {
+        BASE64.encode(hmac::sign(&self.0, text.as_bytes()))
+    }
+}
+
+/// Adds the date and the signature to a complete request.
 pub(super) fn sign(
     request: &mut Request<&[u8]>,
     store: Store,
     account: &str,
-    key: &hmac::Key,
+    key: &AccountKey,
 ) -> Result<(), Error> {
     let now = http_date();
     set_header(request, "x-ms-date", &now)?;
@@ -48,7 +65,7 @@ pub(super) fn sign(
         ("SharedKey", string_to_sign(request, resource)?)
     };
 
-    let signature = BASE64.encode(hmac::sign(key, text.as_bytes()));
+    let signature = key.sign(&text);
     set_header(request, AUTHORIZATION.as_str(), &format!("{scheme} {account}:{signature}"))
 }
 

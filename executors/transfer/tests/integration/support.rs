@@ -14,8 +14,8 @@
 mod azurite;
 mod certificates;
 mod client;
-pub(crate) mod documents;
 mod cloud;
+pub(crate) mod documents;
 mod gcs;
 mod seaweedfs;
 mod server;

@@ -3,15 +3,12 @@
 //! An account key signs a service SAS (<https://learn.microsoft.com/rest/api/storageservices/create-service-sas>).
 //! The signer of `object_store` cannot be used: it signs the percent-encoded name, where Azure expects the name.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use jiff::{SignedDuration, Timestamp};
 use percent_encoding::utf8_percent_encode;
-use ring::hmac;
 
 use super::account::VERSION;
 use super::{Azure, SCHEME};
-use crate::access::Credential;
+use crate::access::{AccountKey, Credential};
 use crate::error::Error;
 use crate::store::objects::{IN_PATH, IN_QUERY, Protocol as _};
 use crate::store::{Entry, Reference};
@@ -32,7 +29,7 @@ impl Azure {
         let credential = account.access().credential()?;
         let query = match &*credential {
             Credential::Sas(token) => format!("?{token}"),
-            Credential::AzureKey { hmac, .. } => format!("?{}", self.create_sas(hmac, &path, entry.size)),
+            Credential::AzureKey(key) => format!("?{}", self.create_sas(key, &path, entry.size)),
             _ => String::new(),
         };
 
@@ -47,7 +44,7 @@ impl Azure {
     }
 
     /// Creates a read-only SAS for the blob at `path`, which has `size` bytes.
-    fn create_sas(&self, key: &hmac::Key, path: &str, size: u64) -> String {
+    fn create_sas(&self, key: &AccountKey, path: &str, size: u64) -> String {
         let now = Timestamp::now();
         let copy_time = SignedDuration::from_secs((size / SLOWEST_COPY).cast_signed());
         let start = format!("{:.0}", now - MAX_CLOCK_SKEW);
@@ -56,7 +53,7 @@ impl Azure {
         // Each optional field that is not set leaves an empty line.
         let resource = format!("/blob/{}/{path}", self.account_name);
         let fields = format!("r\n{start}\n{expiry}\n{resource}\n\n\n\n{VERSION}\nb\n\n\n\n\n\n\n");
-        let signature = BASE64.encode(hmac::sign(key, fields.as_bytes()));
+        let signature = key.sign(&fields);
         format!(
             "sv={VERSION}&sr=b&sp=r&st={start}&se={expiry}&sig={}",
             utf8_percent_encode(&signature, IN_QUERY)
