@@ -95,6 +95,10 @@ pub(super) fn classify(status: u16, code: &str) -> (Class, &'static str) {
 
     match status {
         _ if super::is_transient(status) => (Class::Transient, ""),
+        // This code comes with the source's status, so it may also stand for a timeout or a missing blob.
+        401 | 403 if code == "CannotVerifyCopySource" => {
+            (FORBIDDEN, "check that the source account's network rules admit the destination account")
+        }
         401 => (LOCKED_OUT, UPDATE_CREDENTIALS),
         403 => (FORBIDDEN, "check the connection's credentials and their permissions"),
         404 => (Class::Object(Kind::NotFound), "check the name"),

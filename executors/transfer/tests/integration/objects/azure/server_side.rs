@@ -164,6 +164,7 @@ fn refusal_is_explained_once(fixture: &Fixture<'_>) -> Result<()> {
         let run = run_with(fixture, &spec, refuse)?.expect(0, "CannotVerifyCopySource")?;
 
         ensure!(run.stderr.matches(FALLBACK).count() == 1 && !run.stderr.contains("sig="), "{run:#?}");
+        ensure!(run.stderr.contains("network rules") == (status == 403), "{run:#?}");
         ensure!(fixture.proxy.count("blockid=") == attempts, "{:#?}", fixture.proxy.requests());
         ensure!(fixture.store.get(&format!("raw/walled-{status}/b"))?.text() == "b");
     }
@@ -172,7 +173,7 @@ fn refusal_is_explained_once(fixture: &Fixture<'_>) -> Result<()> {
 
 fn later_block_is_retried(fixture: &Fixture<'_>) -> Result<()> {
     fixture.store.put("raw/retried", &[], &random_bytes(LARGE))?;
-    let mut error = Some(failure(500, "InternalError"));
+    let mut error = Some(failure(500, "CannotVerifyCopySource"));
     let fail_once = move |head: &str| if head.contains(SECOND_BLOCK) { error.take() } else { None };
     run_with(fixture, &fixture.spec("$RAW/retried", "$RAW/retried-2", ""), fail_once)?
         .expect(0, "complete")?;
