@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{PoisonError, RwLock};
 
-use super::properties::{PropertyRules, Refused, Stored};
+use super::properties::{PropertyRules, Refused, Stored, TagRefusal};
 use super::{HeaderList, Protocol};
 use crate::error::{Error, Origin};
 use crate::http::{Class, ErrorResponse, Response};
@@ -67,12 +67,22 @@ impl Destination {
     /// Compares the origin that an object records with the current content and properties of its source.
     pub(in crate::store) fn compare(&self, origin: &str, source: &Entry) -> Comparison {
         if !origin.starts_with(&source.fingerprint()) {
-            Comparison::Different
-        } else if source.properties.is_partial {
-            Comparison::Unknown
-        } else {
-            Comparison::from(origin == self.stored(source).origin)
+            return Comparison::Different;
         }
+        if source.properties.is_partial {
+            return Comparison::Unknown;
+        }
+        if origin == self.stored(source).origin {
+            return Comparison::Same;
+        }
+
+        // An earlier run may have found that the service has no tags. This run then reports their loss too.
+        let without_tags = Refused { tags: Some(TagRefusal::Unsupported), ..Refused::default() };
+        let is_current = origin == self.rules.translate(source, &without_tags).origin;
+        if is_current {
+            self.refused.write().unwrap_or_else(PoisonError::into_inner).tags = without_tags.tags;
+        }
+        Comparison::from(is_current)
     }
 
     /// Sends a request that creates an object with the properties of `source`. If it fails because of tags or
@@ -90,7 +100,7 @@ impl Destination {
             if response.is_success() {
                 if is_reduced {
                     let mut known = self.refused.write().unwrap_or_else(PoisonError::into_inner);
-                    known.tags |= refused.tags;
+                    known.tags = known.tags.or(refused.tags);
                     known.tiers.extend(refused.tiers);
                 }
                 return Ok(response);
@@ -98,11 +108,12 @@ impl Destination {
             let code = P::error_code(&response);
             let blames_tier =
                 code.contains("Tier") || matches!(&*code, "InvalidStorageClass" | "InvalidHeaderValue");
-            let blames_tags =
-                response.status == 403 || ErrorResponse::of(&response).class == Class::Unsupported;
+            let has_tags = !stored.properties.tags.is_empty();
+            let is_unsupported = ErrorResponse::of(&response).class == Class::Unsupported;
             match stored.properties.tier {
                 Some(tier) if blames_tier => refused.tiers.extend([tier]),
-                _ if blames_tags && !stored.properties.tags.is_empty() => refused.tags = true,
+                _ if has_tags && is_unsupported => refused.tags = Some(TagRefusal::Unsupported),
+                _ if has_tags && response.status == 403 => refused.tags = Some(TagRefusal::Forbidden),
                 _ => return Ok(response),
             }
             is_reduced = true;

@@ -43,8 +43,17 @@ pub(in crate::store) struct PropertyRules {
 /// What a destination has turned out not to accept.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Refused {
-    pub(super) tags: bool,
+    pub(super) tags: Option<TagRefusal>,
     pub(super) tiers: BTreeSet<String>,
+}
+
+/// Why a destination does not accept tags.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TagRefusal {
+    /// The credentials lack a permission, which the next run may have.
+    Forbidden,
+    /// The service has no tags, so writing the object again would not help.
+    Unsupported,
 }
 
 /// The properties that a destination stores for a file.
@@ -90,7 +99,13 @@ impl PropertyRules {
         if !self.has_blob_types && std::mem::take(&mut properties.blob_type) != BlobType::Block {
             losses.push(Loss::Property(Property::BlobType));
         }
-        let digest = blake3::hash(&serde_json::to_vec(&properties).unwrap_or_default());
+
+        let mut described = serde_json::to_vec(&properties).unwrap_or_default();
+        // A later run must tell such a copy from one that was made before its source had tags.
+        if refused.tags == Some(TagRefusal::Unsupported) && !source.properties.tags.is_empty() {
+            described.extend_from_slice(b"tags are unsupported");
+        }
+        let digest = blake3::hash(&described);
         let origin = format!("{}-{}", source.fingerprint(), &digest.to_hex()[..16]);
 
         // Lifecycle rules change the tier as an object ages, so it is no part of the origin.
@@ -147,7 +162,7 @@ impl PropertyRules {
         losses: &mut Vec<Loss>,
     ) -> BTreeMap<String, String> {
         let mut tags = source.tags.clone();
-        if refused.tags && !std::mem::take(&mut tags).is_empty() {
+        if refused.tags.is_some() && !std::mem::take(&mut tags).is_empty() {
             losses.push(Loss::RefusedTags);
         }
         tags.retain(|key, value| {

@@ -15,6 +15,7 @@ pub(super) const WITH_FAULTS: &[(&str, Case)] = cases![
     interrupted_append_blob_is_no_source,
     refusal_is_explained_once,
     later_block_is_retried,
+    only_forbidden_tags_are_tried_again,
     passes_token_of_source,
     uses_api_version_with_cold_tier,
 ];
@@ -178,6 +179,23 @@ fn later_block_is_retried(fixture: &Fixture<'_>) -> Result<()> {
     run_with(fixture, &fixture.spec("$RAW/retried", "$RAW/retried-2", ""), fail_once)?
         .expect(0, "complete")?;
     ensure!(fixture.proxy.count("blockid=") == 3 && fixture.proxy.large_requests() == 0);
+    Ok(())
+}
+
+fn only_forbidden_tags_are_tried_again(fixture: &Fixture<'_>) -> Result<()> {
+    fixture.store.put("raw/labeled/x", &["x-ms-tags: team=etl"], b"1")?;
+
+    for (status, code, copies) in [
+        (400, "FeatureNotYetSupportedForHierarchicalNamespaceAccounts", [1, 0]),
+        (403, "AuthorizationPermissionMismatch", [1, 1]),
+    ] {
+        let spec = fixture.spec("$RAW/labeled/", &format!("$RAW/labeled-{status}/"), "");
+        let refuse = move |head: &str| head.contains("x-ms-tags: ").then(|| failure(status, code));
+        for copied in copies {
+            let run = run_with(fixture, &spec, refuse)?;
+            run.expect(0, "tags (the destination refuses them)")?.expect_output("copied", copied)?;
+        }
+    }
     Ok(())
 }
 
