@@ -4,7 +4,7 @@ use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     CONDITIONS_MAX, Condition, ConditionKind, OptionTree, OptionValue, Remote, Sql, Transfer, Wait,
 };
-use berth_types::time::{Millis, RequestedDate};
+use berth_types::time::RequestedDate;
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::quote;
