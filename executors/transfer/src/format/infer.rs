@@ -2,6 +2,7 @@
 //! stays text.
 
 use std::collections::HashMap;
+use std::ops::RangeInclusive;
 
 use serde_json::value::RawValue;
 
@@ -23,8 +24,11 @@ const MAX_SPELLINGS: usize = 200_000;
 const TEXT: Kind = Kind::Text(None);
 /// No double has a larger exponent. This bounds the length of a number that is written out.
 const MAX_EXPONENT: u16 = 324;
-/// What programs and people write in place of a missing number.
-const MISSING_MARKERS: [&str; 11] = ["NA", "N/A", "#N/A", "NaN", "NULL", "None", "\\N", ".", "..", "-", "?"];
+/// A field with more different words than this, or a longer one, is ordinary text even if it has numbers too.
+const MAX_MARKERS: usize = 8;
+const MAX_MARKER_BYTES: usize = 16;
+/// The digits after the point in a telephone number such as `+1.4155550100` (RFC 5733, section 2.5).
+const SUBSCRIBER_DIGITS: RangeInclusive<usize> = 7..=14;
 
 /// Why a field that otherwise consists of numbers is text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -33,6 +37,10 @@ pub(super) enum Obstacle {
     MissingMarker(String),
     #[error("it has several spellings of {0}, which may be different codes; to store numbers, set `types`")]
     Spellings(String),
+    #[error("its values start with `+`, as telephone numbers do; to store numbers, set `types`")]
+    PlusSigns,
+    #[error("it has values of the form `1E2`, which may be codes; to store numbers, set `types`")]
+    BareExponent,
 }
 
 /// The narrowest type that holds the values of one field so far.
@@ -48,10 +56,16 @@ pub(super) struct Inference {
     fraction_digits: usize,
     /// A number has more digits than a double holds.
     exceeds_double: bool,
-    /// A number was not of the form `+49`. If all are, they are more likely calling codes.
+    /// A number was of the form `+49` or `+1.4155550100`.
+    has_phone_numbers: bool,
+    /// A number other than zero was not.
     has_quantities: bool,
-    /// Why the field is text, even if `kind` is a number.
-    obstacle: Option<Obstacle>,
+    /// A number in a CSV file was of the form `1E2`.
+    has_bare_exponent: bool,
+    /// The different words that may stand in for a number, such as `NA`, `inf` and `#DIV/0!`. `kind` ignores them.
+    markers: Vec<String>,
+    /// The first number that was written in two ways.
+    respelled: Option<String>,
     /// The digits after the point with which each number was first written, by its shortest form.
     spellings: HashMap<Box<str>, usize>,
     /// Maximum number of `spellings`.
@@ -66,18 +80,18 @@ impl Inference {
 
     pub(super) fn add_csv(&mut self, text: &str, is_quoted: bool) {
         self.has_strings = true;
-        if self.kind == Some(TEXT) {
-            return;
-        }
-        if MISSING_MARKERS.iter().any(|marker| text.eq_ignore_ascii_case(marker)) {
-            self.obstacle.get_or_insert_with(|| Obstacle::MissingMarker(text.to_owned()));
+        if self.kind == Some(TEXT) || self.markers.iter().any(|marker| marker == text) {
             return;
         }
 
         let Some(number) = Notation::parse(text).filter(|number| !number.resembles_code()) else {
-            self.widen(boolean(text).or_else(|| time(text)).unwrap_or(TEXT));
+            match boolean(text).or_else(|| time(text)) {
+                Some(kind) => self.widen(kind),
+                None => self.add_text(text),
+            }
             return;
         };
+        self.has_bare_exponent |= number.has_bare_exponent();
 
         // Programs write a whole number as either `10` or `10.0`. Only quotes suggest that the difference matters.
         if number.exponent.is_none() && (is_quoted || number.fraction.is_some()) {
@@ -85,6 +99,16 @@ impl Inference {
         }
         let kind = self.measure(&number);
         self.widen(kind.unwrap_or(TEXT));
+    }
+
+    /// Adds a value that only text can hold.
+    fn add_text(&mut self, text: &str) {
+        let is_marker = text.len() <= MAX_MARKER_BYTES && Decimal::parse(text).is_none();
+        if is_marker && self.markers.len() < MAX_MARKERS {
+            self.markers.push(text.to_owned());
+        } else {
+            self.widen(TEXT);
+        }
     }
 
     /// Notes if another text stood for the same number, as the codes `250.1` and `250.10` do.
@@ -95,7 +119,7 @@ impl Inference {
         if let Some(known) = self.spellings.get(shortest.as_str()) {
             // Many programs write zero without the digits that they give to other amounts.
             if *known != digits && shortest != "0" {
-                self.obstacle.get_or_insert(Obstacle::Spellings(shortest));
+                self.respelled.get_or_insert(shortest);
             }
         } else if self.spellings.len() < self.capacity {
             self.spellings.insert(shortest.into(), digits);
@@ -123,7 +147,11 @@ impl Inference {
 
         self.integer_digits = self.integer_digits.max(integer.len());
         self.fraction_digits = self.fraction_digits.max(fraction_digits);
-        self.has_quantities |= !plain.starts_with('+') || fraction.is_some();
+        if number.resembles_phone_number() {
+            self.has_phone_numbers = true;
+        } else if plain != "0" {
+            self.has_quantities = true;
+        }
         if !self.exceeds_double && integer.len() + fraction_digits > f64::DIGITS as usize {
             self.exceeds_double = !number.value.is_kept_by(number.text.parse::<f64>().ok()?);
         }
@@ -142,16 +170,29 @@ impl Inference {
     }
 
     /// Returns why a field that looks numeric is text.
-    pub(super) fn obstacle(&self) -> Option<&Obstacle> {
-        if self.kind?.is_number() { self.obstacle.as_ref() } else { None }
+    pub(super) fn obstacle(&self) -> Option<Obstacle> {
+        if !self.kind?.is_number() {
+            return None;
+        }
+
+        if let Some(marker) = self.markers.first() {
+            return Some(Obstacle::MissingMarker(marker.replace(char::is_control, " ")));
+        }
+        if self.has_phone_numbers && !self.has_quantities {
+            return Some(Obstacle::PlusSigns);
+        }
+        // The few programs that write `1e16` write their other floating-point numbers with a point.
+        if self.has_bare_exponent && self.fraction_digits == 0 {
+            return Some(Obstacle::BareExponent);
+        }
+        self.respelled.clone().map(Obstacle::Spellings)
     }
 
     /// Returns the type. A field without values is text, and only JSON tells `"1"` from `1`.
     pub(super) fn kind(&self) -> Kind {
         match self.kind {
             _ if self.has_strings && self.has_others => Kind::Json,
-            _ if self.obstacle.is_some() => TEXT,
-            Some(Kind::Int(_)) if !self.has_quantities => TEXT,
+            _ if !self.markers.is_empty() || self.obstacle().is_some() => TEXT,
             Some(Kind::Decimal(_)) => self.decimal_kind(),
             kind => kind.unwrap_or(TEXT),
         }
@@ -197,9 +238,18 @@ impl Notation<'_> {
 
     /// Returns `true` for `-007` and `12e4`, which is not how programs write numbers.
     fn resembles_code(&self) -> bool {
-        let has_bare_exponent = self.fraction.is_none()
-            && self.exponent.is_some_and(|exponent| !exponent.starts_with(['-', '+']));
-        self.integer.len() > 1 && (self.integer.starts_with('0') || has_bare_exponent)
+        self.integer.len() > 1 && (self.integer.starts_with('0') || self.has_bare_exponent())
+    }
+
+    /// Returns `true` if there is an exponent without a sign, and no point.
+    fn has_bare_exponent(&self) -> bool {
+        self.fraction.is_none() && self.exponent.is_some_and(|exponent| !exponent.starts_with(['-', '+']))
+    }
+
+    fn resembles_phone_number(&self) -> bool {
+        self.text.starts_with('+')
+            && self.exponent.is_none()
+            && self.fraction.is_none_or(|digits| SUBSCRIBER_DIGITS.contains(&digits.len()))
     }
 }
 
@@ -240,6 +290,10 @@ mod tests {
             (&["true", "False"], Kind::Bool),
             (&["0.5", "1e-07"], Kind::Decimal(Some((38, 7)))),
             (&["1", "12e4"], TEXT),
+            (&["0.5", "1e16"], Kind::Decimal(Some((38, 1)))),
+            (&["+1.5", "+2.5"], Kind::Decimal(Some((38, 1)))),
+            (&["+1", "0", "-1"], Kind::Int(8)),
+            (&["0"], Kind::Int(8)),
             (&["2026-01-31"], Kind::Date),
             (&["2026-01-31T02:00:00Z", "2026-01-31 02:00:00.5+01"], Kind::TimestampTz(6)),
             (&["2026-01-31 02:00:00", "2026-01-31 02:00:00Z"], TEXT),
@@ -260,7 +314,8 @@ mod tests {
     #[test]
     fn tells_the_notations_of_numbers_from_codes() {
         let numpy = "1.000000000000000056e-01";
-        for text in [".5", "-.5", "5.", "+5", "+1.5", "10.0", "-0.0", " 1", "1.0E10", "1e5", ".5E+01", numpy]
+        for text in
+            [".5", "-.5", "5.", "+5", "+1.5", "10.0", "-0.0", " 1", "1.0E10", "1e+05", ".5E+01", numpy]
         {
             assert!(infer(&["9", "10", text]).kind().is_number(), "{text}");
         }
@@ -274,10 +329,19 @@ mod tests {
         for (values, expected) in [
             (["NA", "1"], Some(Obstacle::MissingMarker("NA".to_owned()))),
             (["\"3\"", "\"3.0\""], Some(Obstacle::Spellings("3".to_owned()))),
+            (["1", "inf"], Some(Obstacle::MissingMarker("inf".to_owned()))),
+            (["1", "#DIV/0!"], Some(Obstacle::MissingMarker("#DIV/0!".to_owned()))),
+            (["1", " "], Some(Obstacle::MissingMarker(" ".to_owned()))),
+            (["2E1", "20"], Some(Obstacle::BareExponent)),
+            (["+44", "0"], Some(Obstacle::PlusSigns)),
+            (["+1.4155550100", "+44.2079460000"], Some(Obstacle::PlusSigns)),
             (["NA", "EU"], None),
+            (["NA", "true"], None),
+            (["1", "007"], None),
+            (["1984", "The Name of the Rose"], None),
         ] {
             let inference = infer(&values);
-            assert_eq!((inference.kind(), inference.obstacle()), (TEXT, expected.as_ref()), "{values:?}");
+            assert_eq!((inference.kind(), inference.obstacle()), (TEXT, expected), "{values:?}");
         }
     }
 
