@@ -23,6 +23,8 @@ use crate::table::rows::{Origin, Row};
 use crate::task::{progress, shutdown};
 
 const EMPTY_AS_NULL: &str = "an empty string became NULL, because the column does not hold text";
+const NULL_AS_JSON: &str =
+    "`null` throughout a file stands for NULL, but became JSON's null in a NOT NULL column";
 const NESTED_AS_STRING: &str = "an object or array became a string, because the destination has no such type";
 
 /// The rows of several files, in the common row format.
@@ -41,7 +43,7 @@ pub(crate) struct FileRows<'a> {
     /// For each field of the current CSV file, its index in the layout.
     csv_indexes: Vec<usize>,
     /// The indexes of the fields that are `null` throughout a JSON file, by its path.
-    unused: HashMap<String, Vec<usize>>,
+    unused: HashMap<String, BTreeSet<usize>>,
 }
 
 impl<'a> FileRows<'a> {
@@ -276,7 +278,8 @@ impl<'a> FileRows<'a> {
             }
         }
 
-        let indexes: Vec<usize> = unused.into_names().iter().map(|name| self.layout.indexes[name]).collect();
+        let indexes: BTreeSet<usize> =
+            unused.into_names().iter().map(|name| self.layout.indexes[name]).collect();
         if !indexes.is_empty() && !self.layout.keeps_null {
             self.unused.insert(entry.path.clone(), indexes);
         }
@@ -327,7 +330,9 @@ struct Layout {
     /// The destination stores documents, in which `null` always differs from a missing field.
     keeps_null: bool,
     /// The slots that are `null` throughout the current file.
-    unused: Vec<usize>,
+    unused: BTreeSet<usize>,
+    /// The meanings of `null` that the log has stated, by slot.
+    logged_nulls: BTreeSet<(usize, &'static str)>,
     has_json: bool,
     /// The text for NULL, if the files are from `cqlsh`.
     cqlsh_null: Option<String>,
@@ -463,17 +468,40 @@ impl Layout {
                 });
                 implied.push((annotation, implied_type(edm_type, &slot.column)));
             }
-        }
-        for index in &self.unused {
-            let Column { kind, is_required, .. } = self.slots[*index].column;
-            if kind == Kind::Json && !is_required {
-                row[*index].take_if(|value| *value == nulls::NULL);
+            if slot.column.kind == Kind::Json && value.get() == nulls::NULL && !self.keeps_null {
+                row[index] = self.read_null(index);
             }
         }
         for (annotation, edm_type) in implied {
             row[annotation].get_or_insert_with(|| edm_type.name().to_owned());
         }
         Ok(self.finish(row))
+    }
+
+    /// Returns what `null` stands for in a JSON column. That depends on the rest of the file, so the user is told.
+    fn read_null(&mut self, index: usize) -> Option<String> {
+        let slot = &self.slots[index];
+        let is_unused = self.unused.contains(&index);
+        if is_unused && slot.column.is_required {
+            *self.altered.entry((index, NULL_AS_JSON)).or_default() += 1;
+            return Some(nulls::NULL.to_owned());
+        }
+
+        let (value, meaning) = if is_unused {
+            (None, "NULL, because every object of the file has it")
+        } else {
+            (Some(nulls::NULL.to_owned()), "JSON's null; for NULL, omit the field")
+        };
+
+        // A connector receives every new field as JSON, whatever type its column will have.
+        let is_json_column = slot.is_typed || !self.keeps_json;
+        if is_json_column && self.logged_nulls.insert((index, meaning)) {
+            progress::warn(&format!(
+                "`null` in column `{}` becomes {meaning}",
+                slot.column.name.escape_debug()
+            ));
+        }
+        value
     }
 
     /// Adds the partition's values, decodes those that are annotated as binary, and removes needless annotations.

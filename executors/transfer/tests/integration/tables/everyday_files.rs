@@ -77,11 +77,14 @@ fn unused_json_column_does_not_get_its_default(servers: &Servers) -> Result<()> 
     };
 
     export("unused.ndjson", "1, 2", 0)?;
-    servers.copy("docs/ -> pg://b/docs", "exact true", 0, "")?;
+    servers.copy("docs/ -> pg://b/docs", "exact true", 0, "`doc` becomes NULL")?;
     servers.expect("b", "TABLE docs ORDER BY id", "1|NULL|[];2|NULL|[]")?;
 
+    servers.sql("b", "CREATE TABLE required_docs (id int, doc jsonb NOT NULL DEFAULT '{}')")?;
+    servers.copy("docs/ -> pg://b/required_docs", "exact true", 79, "in a NOT NULL column")?;
+
     export("mixed.json", "2, 3", 0)?;
-    servers.copy("docs/ -> pg://b/docs", "exact true", 0, "")?;
+    servers.copy("docs/ -> pg://b/docs", "exact true", 0, "`doc` becomes JSON's null")?;
     servers.expect("b", "SELECT doc FROM docs ORDER BY id", "NULL;NULL;NULL;null")?;
 
     export("ambiguous.ndjson", "3", 79)?.expect(79, "cannot be told from NULL").map(drop)
