@@ -6,6 +6,7 @@ use std::path::Path;
 
 use berth_client::IdempotencyKey;
 use berth_spec::{Code, Report, Severity, escape};
+use berth_transfer_spec::azure;
 use serde_json::{Value, json};
 
 use crate::failure::exit::Exit;
@@ -42,10 +43,11 @@ enum Details {
 
 impl Failure {
     pub(crate) fn new(exit: Exit, code: impl Into<Option<Code>>, message: impl Into<String>) -> Failure {
+        let message: String = message.into();
         Failure {
             exit,
             code: code.into().map(|code: Code| code.to_string()).unwrap_or_default(),
-            message: message.into(),
+            message: azure::redact(&message),
             notes: Vec::new(),
             help: None,
             key: None,

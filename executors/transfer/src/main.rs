@@ -20,6 +20,7 @@ use berth_transfer::sql::{Applied, Script};
 use berth_transfer::store::{Entries, Entry};
 use berth_transfer::task::{self, progress, shutdown};
 use berth_transfer::wait::Wait;
+use berth_transfer_spec::azure;
 use berth_transfer_spec::document::{self, Document};
 use serde_json::json;
 
@@ -105,8 +106,9 @@ fn main() -> ExitCode {
         Ok(final_status) => (ExitCode::SUCCESS, final_status, ""),
         Err(error) => {
             let hint = task::sandbox_hint(dir, &error).unwrap_or_default();
-            log(&format!("{}{hint}", error.message));
-            (ExitCode::from(error.kind as u8), error.message, hint)
+            let message = azure::redact(&error.message);
+            log(&format!("{message}{hint}"));
+            (ExitCode::from(error.kind as u8), message, hint)
         }
     };
     // An interactive user has already seen the message on stderr.

@@ -242,8 +242,7 @@ pub(crate) fn expand_secret(settings: &mut Settings, secret: &str) -> Result<Str
     }
 
     let kind = settings.get("kind").map_or("az", String::as_str);
-    // The Azure CLI prints its results in quotes.
-    let text = secret.trim().trim_matches('"');
+    let text = unquote(secret);
     let (address, secret) = if let Some(string) = ConnectionString::parse(text) {
         let lacks = |what: &str| {
             Error::new("auth", format!("the connection string has no {what}; enter a complete one"))
@@ -274,13 +273,17 @@ pub(crate) fn expand_secret(settings: &mut Settings, secret: &str) -> Result<Str
     Ok(secret)
 }
 
+/// Removes the spaces and quotes around a pasted value. The Azure CLI prints its results in quotes.
+fn unquote(text: &str) -> &str {
+    text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\''))
+}
+
 /// If a location has one of Azure's own forms, returns a phrase that follows its name and gives the equivalent.
 pub fn location_error(location: &str) -> Option<String> {
-    // A template that takes the signature from a variable holds no secret.
-    let has_secret = redact(location) != location;
+    let location = unquote(location);
     let message = if let Some(address) = Address::parse_hadoop(location) {
         format!("is a Hadoop URI: {}", address.equivalent("the account key or a SAS"))
-    } else if !has_secret {
+    } else if !has_secret(location) {
         return None;
     } else if let Some(url) = SasUrl::parse(location) {
         format!("is a SAS URL, which is a secret: {}", url.address.equivalent("the URL"))
@@ -294,6 +297,11 @@ pub fn location_error(location: &str) -> Option<String> {
         return None;
     };
     Some(redact(&message))
+}
+
+/// Returns whether a text contains an account key or a signature. A template that takes it from a variable does not.
+pub fn has_secret(text: &str) -> bool {
+    redact(text) != text
 }
 
 /// Replaces each character of the account keys and SAS signatures in a text with an asterisk.
@@ -380,6 +388,18 @@ mod tests {
         ] {
             let url = SasUrl::parse(url).unwrap();
             assert_eq!(url.location(), format!("az://{}/{path}", url.connection_name()));
+        }
+    }
+
+    #[test]
+    fn recognizes_secrets_in_quotes_and_spaces() {
+        for location in [
+            "\"AccountName=a;AccountKey=SECRET;BlobEndpoint=https://a.blob.core.windows.net/\"",
+            " AccountName=a;AccountKey=SECRET\n",
+            "'https://a.blob.core.windows.net/raw?sig=SECRET'",
+        ] {
+            let message = location_error(location).unwrap();
+            assert!(message.contains("--account a`") && !message.contains("SECRET"), "{message}");
         }
     }
 

@@ -458,7 +458,7 @@ fn check_provider(store: Store, settings: &Settings) -> Result<Auth, Error> {
     for (name, value) in settings.iter().filter(|(_, value)| !value.is_empty()) {
         let problem = if value.contains(char::is_control) {
             format!("`{name}` must be a single line")
-        } else if matches!(name.as_str(), "account" | "endpoint") && azure::redact(value) != *value {
+        } else if matches!(name.as_str(), "account" | "endpoint") && azure::has_secret(value) {
             format!("`{name}` must not contain credentials; omit it, and enter its value as the secret")
         } else if provider.accepts(store, name) {
             continue;
