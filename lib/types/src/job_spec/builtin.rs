@@ -2,7 +2,7 @@
 
 use berth_transfer_spec::document::TransferAttempt;
 use berth_transfer_spec::options::{Mode, Options};
-use berth_transfer_spec::{Store, rules};
+use berth_transfer_spec::{Store, azure, rules};
 
 use super::{
     Container, Count, FailureKind, OptionTree, OptionValue, PlacementOptions, ProgramSpec, Retry,
@@ -217,7 +217,7 @@ impl Transfer {
     /// Returns an error message if the location is invalid.
     pub fn location_error(location: &Template) -> Option<String> {
         let text = location.to_string();
-        if let Some(error) = berth_transfer_spec::azure::location_error(&text) {
+        if let Some(error) = azure::location_error(&text) {
             return Some(error);
         }
 
@@ -343,8 +343,10 @@ impl ConditionKind {
             ConditionKind::Exists | ConditionKind::Absent | ConditionKind::New | ConditionKind::Messages => {
                 Transfer::location_error(subject)
             }
-            ConditionKind::Http => (!text.starts_with("http://") && !text.starts_with("https://"))
-                .then(|| "is not an HTTP URL: use https://...".to_owned()),
+            ConditionKind::Http if Store::of(&text) != Some(Store::Http) => {
+                Some("is not an HTTP URL: use https://...".to_owned())
+            }
+            ConditionKind::Http => azure::location_error(&text).map(|error| format!("{error} with `exists`")),
             ConditionKind::Tcp => (!text.contains(':')).then(|| "has no port: use HOST:PORT".to_owned()),
             ConditionKind::Command => text.trim().is_empty().then(|| "is an empty command".to_owned()),
             ConditionKind::Connection => {
@@ -455,6 +457,22 @@ impl TaskSpec {
 mod tests {
     use super::*;
     use crate::fixtures::test_options;
+    use crate::job_spec::data::Uri;
+
+    #[test]
+    fn waits_and_datasets_reject_sas_urls() {
+        for (text, is_valid) in [
+            ("https://a.blob.core.windows.net/raw/x?sv=1&sig=x", false),
+            ("https://a.blob.core.windows.net/public/x", true),
+        ] {
+            let url = Template::parse(text).unwrap();
+            assert_eq!(ConditionKind::Http.subject_error(&url).is_none(), is_valid, "{text}");
+            assert_eq!(Uri(url).validation_error().is_none(), is_valid, "{text}");
+        }
+
+        let hadoop = Template::parse("abfss://raw@a.dfs.core.windows.net/x").unwrap();
+        assert_eq!(Uri(hadoop).validation_error(), None);
+    }
 
     #[test]
     fn location_needs_literal_connection_name() {

@@ -123,6 +123,13 @@ impl Uri {
     /// Returns an error message if the URI is invalid.
     pub fn validation_error(&self) -> Option<String> {
         let text = self.to_string();
+        // Without a secret, `abfss://` is a custom scheme like any other.
+        if azure::has_secret(&text)
+            && let Some(error) = azure::location_error(&text)
+        {
+            return Some(error);
+        }
+
         let is_fixed = |variable: &&Variable| {
             matches!(variable, Variable::Window(_) | Variable::Tenant | Variable::JobName)
         };
@@ -202,7 +209,7 @@ impl JobSpec {
             return Some(format!("a tenant name must have {}", NameKind::Object.rule()));
         }
         if let Some((uri, diagnostic)) = data.uris().find_map(|uri| Some((uri, uri.validation_error()?))) {
-            return Some(format!("`{uri}` {diagnostic}"));
+            return Some(azure::redact(&format!("`{uri}` {diagnostic}")));
         }
         if let Some(param) = self.required_param() {
             return Some(format!(
