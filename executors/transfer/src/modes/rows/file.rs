@@ -9,6 +9,21 @@ use crate::spec::filter::Filter;
 use crate::spec::{TransferSpec, location};
 use crate::store::{Entry, Source};
 
+/// What editors, downloads and writers append to the name of an unfinished file or a backup.
+const LEFTOVER_SUFFIXES: [&str; 11] = [
+    "~",
+    ".bak",
+    ".old",
+    ".orig",
+    ".tmp",
+    ".temp",
+    ".part",
+    ".partial",
+    ".filepart",
+    ".crdownload",
+    "._copying_",
+];
+
 /// Lists the files that the spec selects.
 ///
 /// # Errors
@@ -34,34 +49,44 @@ pub(crate) fn list_files(spec: &TransferSpec, source: &dyn Source) -> Result<Vec
 /// Removes and reports the files that merely lie next to the data.
 pub(super) fn data_files(spec: &TransferSpec, include: &[String], entries: Vec<Entry>) -> Vec<Entry> {
     let entries = without_hidden(spec, include, entries);
-    // Web pages have all kinds of extension.
-    if spec.options.extract.is_some() {
-        return entries;
-    }
-
-    without_other_extensions(include, entries, &spec.report)
+    without_other_extensions(include, entries, spec.options.extract.is_some(), &spec.report)
 }
 
-/// If some files are named as rows, removes and reports those such as `a.csv.tmp` and `README.md`. It keeps files without
-/// an extension, as Hive writes them, and those that match a pattern of `include` that has one.
-fn without_other_extensions(include: &[String], mut entries: Vec<Entry>, report: &Report) -> Vec<Entry> {
-    let is_known = |path: &str| Format::of(path).is_some() || parquet::is_named(path);
-    if !entries.iter().any(|entry| is_known(&entry.path)) {
+/// Removes and reports files such as `a.txt.tmp`, unless there are no others: Dask names its output `0.part`. If some
+/// files are named as rows, it also removes those such as `README.md`. It keeps files without an extension, as Hive
+/// writes them, and those that match a pattern of `include` that has one.
+fn without_other_extensions(
+    include: &[String],
+    mut entries: Vec<Entry>,
+    reads_pages: bool,
+    report: &Report,
+) -> Vec<Entry> {
+    if entries.iter().all(|entry| is_leftover(&entry.path)) {
         return entries;
     }
+
+    let is_known = |path: &str| Format::of(path).is_some() || parquet::is_named(path);
+    // Web pages have all kinds of extension.
+    let expects_known = !reads_pages && entries.iter().any(|entry| is_known(&entry.path));
 
     let explicit = include.iter().filter(|pattern| has_extension(pattern));
     let named: Vec<_> =
         explicit.filter_map(|pattern| Some(patterns::glob(pattern).ok()?.compile_matcher())).collect();
     let is_other = |path: &str| {
         let uncompressed = compression::inner_name(path).unwrap_or(path);
-        has_extension(uncompressed) && !is_known(path) && !named.iter().any(|glob| glob.is_match(path))
+        let is_unknown = expects_known && has_extension(uncompressed) && !is_known(path);
+        (is_unknown || is_leftover(path)) && !named.iter().any(|glob| glob.is_match(path))
     };
 
     for entry in entries.extract_if(.., |entry| is_other(&entry.path)) {
-        report.skipped(&entry.path, "a file with an unknown extension is read only if `include` names it");
+        report.skipped(&entry.path, "a file with this extension is read only if `include` names it");
     }
     entries
+}
+
+fn is_leftover(path: &str) -> bool {
+    let name = compression::inner_name(path).unwrap_or(path).to_ascii_lowercase();
+    LEFTOVER_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
 }
 
 fn has_extension(path: &str) -> bool {
@@ -121,18 +146,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_leftovers_are_skipped_beside_pages() {
+        let entries = ["a.html", "a.html.bak", "b.json"].map(|path| Entry::at(path.into()));
+
+        let kept = without_other_extensions(&[], entries.into(), true, &Report::default());
+        assert_eq!(Vec::from_iter(kept.into_iter().map(|entry| entry.path)), ["a.html", "b.json"]);
+    }
+
+    #[test]
     fn other_extensions_are_skipped_beside_known_ones() {
         for (files, include, expected) in [
             ("a.csv a.csv.tmp a.csv~ b.CSV.gz README.md", "", "a.csv b.CSV.gz"),
             ("a.parquet a.parquet.part", "", "a.parquet"),
             ("a.csv v1.0/000000_0 000001_0.gz", "", "a.csv v1.0/000000_0 000001_0.gz"),
             ("a.txt b.dat", "", "a.txt b.dat"),
+            ("a.txt a.txt.tmp a.BAK b b~", "", "a.txt b"),
+            ("a.txt b.old", "*.txt *.old", "a.txt b.old"),
+            ("0.part 1.part", "", "0.part 1.part"),
             ("a.csv a.csv.bak b.txt", "a* *.txt", "a.csv b.txt"),
         ] {
             let entries = files.split(' ').map(|path| Entry::at(path.into())).collect();
             let include: Vec<String> = include.split_whitespace().map(str::to_owned).collect();
 
-            let kept = without_other_extensions(&include, entries, &Report::default());
+            let kept = without_other_extensions(&include, entries, false, &Report::default());
             assert_eq!(Vec::from_iter(kept.into_iter().map(|entry| entry.path)).join(" "), expected);
         }
     }
