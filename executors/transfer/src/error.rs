@@ -87,6 +87,8 @@ pub enum Origin {
     Account,
     /// The file system of this host.
     FileSystem,
+    /// A check has found that content is missing, or has the wrong size or checksum.
+    IntegrityCheck,
     Other,
 }
 
@@ -139,6 +141,7 @@ impl Error {
             Kind::Rejected,
             format!("{name} does not match its checksum after {MAX_CORRUPTION_ATTEMPTS} reads: {reason}"),
         )
+        .with_origin(Origin::IntegrityCheck)
     }
 
     /// Converts a read error, unwrapping it if it carries an [`Error`] from the source.

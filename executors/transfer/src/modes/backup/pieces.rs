@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::manifest::{buffer_of, temp_error};
 use super::repository::Directory;
-use crate::error::{Error, Kind};
+use crate::error::{Error, Kind, Origin};
 use crate::store::{Entry, WriteOutcome};
 
 /// Length in bytes of every piece of a file except the last. It is part of the format.
@@ -160,11 +160,6 @@ impl Pieces {
         self.index_of(digest).map(|index| self.entry(index)).transpose()
     }
 
-    /// Returns `true` if the listing has the object in an archive tier.
-    pub(super) fn is_archived(&self, digest: Digest) -> Result<bool, Error> {
-        Ok(self.listed(digest)?.is_some_and(|file| file.properties.is_archived()))
-    }
-
     /// Stores a piece unless it is there already.
     pub(super) fn store(&self, bytes: &[u8]) -> Result<Digest, Error> {
         let piece = Piece { digest: Digest::of(bytes), length: bytes.len() as u64 };
@@ -203,10 +198,13 @@ impl Pieces {
     /// Reads a whole piece into `buffer`, which has its length, and checks its digest.
     ///
     /// # Errors
-    /// Returns [`Kind::Rejected`] if the object is missing, damaged or archived.
+    /// The origin is [`Origin::IntegrityCheck`] only if the object is missing or damaged.
     pub(super) fn read(&self, digest: Digest, buffer: &mut [u8]) -> Result<(), Error> {
         let path = digest.path();
-        let fault = |cause| Error::new(Kind::Rejected, format!("objects/{path} {cause} in the backup"));
+        let fault = |cause| {
+            Error::new(Kind::Rejected, format!("objects/{path} {cause} in the backup"))
+                .with_origin(Origin::IntegrityCheck)
+        };
         let mut listed = self.listed(digest)?;
         for _ in 0..MAX_ATTEMPTS {
             let file = match listed.take() {

@@ -8,7 +8,7 @@ use super::listing::{Cursor, Selection};
 use super::manifest::{Manifest, Record, buffer_of};
 use super::parallel::map_in_order;
 use super::pieces::{Digest, PIECE_SIZE, Piece, Pieces};
-use crate::error::{Error, Kind, Rejections};
+use crate::error::{Error, Kind, Origin, Rejections};
 use crate::spec::TransferSpec;
 use crate::store::{Entry, EntryKind, Source};
 use crate::task::RateLimiter;
@@ -76,8 +76,8 @@ pub(super) fn check_objects(
     let read = |(path, piece): (String, Piece)| {
         rate_limiter.acquire(piece.length)?;
         match pieces.read(piece.digest, &mut buffer_of(piece.length)) {
-            // An archived object cannot be checked, but must not be deleted as a damaged one would be.
-            Err(error) if error.kind == Kind::Rejected && !pieces.is_archived(piece.digest)? => {
+            // An object that the store refuses to read, such as an archived one, may be intact.
+            Err(error) if error.origin == Origin::IntegrityCheck => {
                 Ok(Some((format!("{path}: {error}"), piece)))
             }
             read => read.map(|()| None),

@@ -16,6 +16,7 @@ pub(super) const WITH_FAULTS: &[(&str, Case)] = cases![
     refusal_is_explained_once,
     later_block_is_retried,
     only_forbidden_tags_are_tried_again,
+    backup_keeps_object_that_it_cannot_read,
     passes_token_of_source,
     uses_api_version_with_cold_tier,
 ];
@@ -228,4 +229,21 @@ fn uses_api_version_with_cold_tier(fixture: &Fixture<'_>) -> Result<()> {
     run_with(fixture, &fixture.spec("$RAW/chilled", "$RAW/chilled-2", "exact true"), refuse)?
         .expect(0, "complete")?;
     ensure_headers(&fixture.store.request("HEAD", "raw/chilled-2", &[], &[])?, &[COLD])
+}
+
+fn backup_keeps_object_that_it_cannot_read(fixture: &Fixture<'_>) -> Result<()> {
+    fixture.workspace.write("vault/x", "1")?;
+    let spec = fixture.spec("vault/", "$RAW/vault/", "generations 2\nverify read_back");
+
+    // The listing does not show that the object is archived.
+    let refuse = |head: &str| {
+        let is_read = head.starts_with("GET ") && head.contains("/raw/vault/objects/");
+        is_read.then(|| failure(409, "BlobArchived"))
+    };
+    run_with(fixture, &spec, refuse)?.expect(79, "BlobArchived")?;
+
+    let requests = fixture.proxy.requests();
+    let deletes_object = |line: &String| line.starts_with("DELETE ") && line.contains("/objects/");
+    ensure!(!requests.iter().any(deletes_object), "{requests:#?}");
+    Ok(())
 }
