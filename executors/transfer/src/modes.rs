@@ -124,7 +124,7 @@ fn list(spec: &TransferSpec) -> Result<Entries<'static>, Error> {
     if location::is_table(&spec.from) || pipe::command(&spec.from).is_some() {
         return Err(Error::invalid(format!("cannot list {}: it has no files", spec.from)));
     }
-    Ok(Filter::new(&spec.options)?.list(&*location::source(spec)?, &spec.report))
+    Ok(Filter::new(&spec.options)?.list_finished(&*location::source(spec)?, &spec.report))
 }
 
 /// Runs the transfer with a backup generation as its source.

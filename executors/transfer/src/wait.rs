@@ -308,7 +308,9 @@ fn each_file(
         ..TransferSpec::default()
     };
     let source = location::source(&spec)?;
-    Filter::new(&spec.options)?.list(&*source, &spec.report).try_for_each(|entry| visit(from, entry?))
+    Filter::new(&spec.options)?
+        .list_finished(&*source, &spec.report)
+        .try_for_each(|entry| visit(from, entry?))
 }
 
 #[cfg(test)]

@@ -130,6 +130,18 @@ impl Filter {
         self.files(source.list(self.prune()), report)
     }
 
+    /// Like [`Filter::list`], for a caller that only asks what has arrived. It skips unfinished copies.
+    pub(crate) fn list_finished(self, source: &dyn Source, report: &Report) -> Entries<'static> {
+        let entries = source.list(self.prune()).map(|entry| -> Result<Entry, Error> {
+            let mut entry = entry?;
+            if entry.is_unfinished() {
+                entry.kind = EntryKind::Special { description: "pending or failed copy".to_owned() };
+            }
+            Ok(entry)
+        });
+        self.files(Box::new(entries), report)
+    }
+
     fn files(&self, entries: Entries<'_>, report: &Report) -> Entries<'static> {
         let file = |entry: Result<Entry, Error>| {
             let entry = entry?;

@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::checksum::{self, Checksum};
+use super::entry::UNFINISHED;
 use super::objects::properties::{BLAKE3, PropertyRules};
 use super::objects::{Catalog, Destination, ObjectClient, Page, Protocol as _, Request, Scope, quoted};
 use super::properties::TIERS;
@@ -30,8 +31,6 @@ mod server_side;
 pub(super) mod account;
 
 const SCHEME: &str = "az";
-/// The origin of a blob that is visible although its content is incomplete.
-const UNFINISHED: &str = "unfinished";
 /// Maximum length in bytes of a ranged read for which the service returns an MD5 checksum.
 const MAX_MD5_RANGE: usize = 4 << 20;
 /// Maximum length of a blob name, in UTF-16 code units.
@@ -288,7 +287,7 @@ impl Source for Azure {
     fn list(&self, _: Prune) -> Entries<'_> {
         Box::new(self.scope.source_entries(&self.api.service.name, self).map(|entry| {
             let mut entry = entry?;
-            if entry.is_file() && entry.copied_from == UNFINISHED {
+            if entry.is_file() && entry.is_unfinished() {
                 let cause = "a copy to it is still pending, or was never finished";
                 let remedy = "wait for that copy or repeat it, or exclude the blob";
                 entry.kind = EntryKind::Unreadable {

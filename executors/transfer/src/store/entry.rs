@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Properties;
 
+/// The [`Entry::copied_from`] of an object that is visible although its content is incomplete.
+pub(super) const UNFINISHED: &str = "unfinished";
+
 /// What an entry is. Listings include every kind, so that the engine can report what it does not copy.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum EntryKind {
@@ -90,6 +93,11 @@ impl Entry {
 
     pub fn is_dir(&self) -> bool {
         self.kind == EntryKind::Directory
+    }
+
+    /// Returns `true` if a copy to this entry is pending, or was never finished.
+    pub(crate) fn is_unfinished(&self) -> bool {
+        self.copied_from == UNFINISHED
     }
 
     /// Returns the modification time for a copy in a file system. An object may record that of its source file.

@@ -17,6 +17,7 @@ pub(super) const WITH_FAULTS: &[(&str, Case)] = cases![
     later_block_is_retried,
     only_forbidden_tags_are_tried_again,
     backup_keeps_object_that_it_cannot_read,
+    listing_skips_unfinished_copy,
     passes_token_of_source,
     uses_api_version_with_cold_tier,
 ];
@@ -245,5 +246,17 @@ fn backup_keeps_object_that_it_cannot_read(fixture: &Fixture<'_>) -> Result<()> 
     let requests = fixture.proxy.requests();
     let deletes_object = |line: &String| line.starts_with("DELETE ") && line.contains("/objects/");
     ensure!(!requests.iter().any(deletes_object), "{requests:#?}");
+    Ok(())
+}
+
+fn listing_skips_unfinished_copy(fixture: &Fixture<'_>) -> Result<()> {
+    let spec = fixture.spec("$RAW/arriving/", "unused/", "only list");
+    for (status, is_listed) in [("pending", false), ("aborted", false), ("success", true)] {
+        let answer =
+            move |head: &str| head.contains("prefix=arriving").then(|| listing("arriving/x", 0, status));
+        let run = run_with(fixture, &spec, answer)?.expect(0, "")?;
+        ensure!(run.stdout.contains(r#""path":"x""#) == is_listed, "{run:#?}");
+        ensure!(run.stderr.contains("skipped x") != is_listed, "{run:#?}");
+    }
     Ok(())
 }
