@@ -11,8 +11,8 @@ use super::objects::properties::{BLAKE3, PropertyRules};
 use super::objects::{Catalog, Destination, ObjectClient, Page, Protocol as _, Request, Scope, quoted};
 use super::properties::TIERS;
 use super::{
-    BlobType, Capabilities, Comparison, Entries, Entry, EntryKind, Loss, Parts, Properties, Prune, Reference,
-    Sink, Source, WriteOutcome,
+    BlobType, Capabilities, Comparison, Entries, Entry, EntryKind, Loss, PART_SIZE, Parts, Properties, Prune,
+    Reference, Sink, Source, WriteOutcome,
 };
 use crate::access::Credential;
 use crate::error::{Error, Kind, MAX_CORRUPTION_ATTEMPTS};
@@ -201,9 +201,7 @@ impl Azure {
     /// Deletes `existing` if the service cannot overwrite it with `source`. Returns what is left.
     fn make_room<'a>(&self, source: &Entry, existing: Option<&'a Entry>) -> Result<Option<&'a Entry>, Error> {
         match existing {
-            Some(old)
-                if old.properties.blob_type != source.properties.blob_type || list::is_pending_copy(old) =>
-            {
+            Some(old) if !can_overwrite(old, source) => {
                 self.delete(&self.blob(source), &old.version).map(|()| None)
             }
             _ => Ok(existing),
@@ -238,6 +236,15 @@ impl Azure {
             .headers([RULES.own_header(BLAKE3, blake3::hash(bytes))])
             .checked_body(bytes);
         let mut response = self.create_blob(&request, source, existing)?;
+
+        // Azurite overwrites no archived blob, and Azure may refuse one that is being rehydrated.
+        if let Some(old) = existing
+            && matches!(error_code(&response), "BlobArchived" | "BlobBeingRehydrated")
+        {
+            self.delete(&path, &old.version)?;
+            response = self.create_blob(&request, source, None)?;
+        }
+
         // In Azurite, uncommitted blocks make a blob exist for this request, although it is not listed.
         if error_code(&response) == "BlobAlreadyExists" && self.api.send(&Request::head(&path))?.status == 404
         {
@@ -247,6 +254,16 @@ impl Azure {
         }
         self.write_outcome(&path, &response)
     }
+}
+
+/// Returns `true` if the service can write `source` while `existing` is still there.
+fn can_overwrite(existing: &Entry, source: &Entry) -> bool {
+    // An archived blob accepts Put Blob, but no blocks.
+    if existing.properties.is_archived() && source.size > PART_SIZE {
+        return false;
+    }
+
+    existing.properties.blob_type == source.properties.blob_type && !list::is_pending_copy(existing)
 }
 
 fn is_valid_container_name(name: &str) -> bool {
@@ -337,6 +354,10 @@ impl Sink for Azure {
 
     fn losses(&self, source: &Entry) -> Vec<Loss> {
         self.destination.stored(source).losses
+    }
+
+    fn may_delete_first(&self, existing: &Entry, source: &Entry) -> bool {
+        !can_overwrite(existing, source) || (self.take_over && source.size > PART_SIZE)
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error> {

@@ -18,6 +18,8 @@ pub(super) const WITH_FAULTS: &[(&str, Case)] = cases![
     only_forbidden_tags_are_tried_again,
     backup_keeps_object_that_it_cannot_read,
     listing_skips_unfinished_copy,
+    archived_copy_is_replaced,
+    unreadable_source_deletes_nothing,
     passes_token_of_source,
     uses_api_version_with_cold_tier,
 ];
@@ -257,6 +259,41 @@ fn listing_skips_unfinished_copy(fixture: &Fixture<'_>) -> Result<()> {
         let run = run_with(fixture, &spec, answer)?.expect(0, "")?;
         ensure!(run.stdout.contains(r#""path":"x""#) == is_listed, "{run:#?}");
         ensure!(run.stderr.contains("skipped x") != is_listed, "{run:#?}");
+    }
+    Ok(())
+}
+
+fn archived_copy_is_replaced(fixture: &Fixture<'_>) -> Result<()> {
+    for (size, mode) in [(1, "never"), (LARGE, "auto")] {
+        let content = random_bytes(size);
+        fixture.store.put("raw/thawed", &[], &content)?;
+        fixture.store.put("raw/frozen", &["x-ms-access-tier: Archive"], b"old")?;
+
+        // Unlike Azurite, Azure refuses blocks for as long as the archived blob exists.
+        let mut is_deleted = false;
+        let refuse = move |head: &str| {
+            is_deleted |= head.starts_with("DELETE ");
+            (!is_deleted && head.contains("blockid=")).then(|| failure(409, "BlobArchived"))
+        };
+        let spec = fixture.spec("$RAW/thawed", "$RAW/frozen", &format!("server_side {mode}"));
+        ensure_no_fallback(&run_with(fixture, &spec, refuse)?.expect(0, "1 copied")?)?;
+        ensure!(fixture.store.get("raw/frozen")?.body == content);
+    }
+    Ok(())
+}
+
+fn unreadable_source_deletes_nothing(fixture: &Fixture<'_>) -> Result<()> {
+    const ARCHIVE: &str = "x-ms-access-tier: Archive";
+    fixture.store.put("raw/offline", &[ARCHIVE], &random_bytes(LARGE))?;
+    fixture.store.put("raw/old-archived", &[ARCHIVE], b"good")?;
+    put_append_blob(fixture, "raw/old-append", b"good")?;
+    fixture.store.put("raw/old-taken", &[], b"good")?;
+    fixture.store.request("PUT", "raw/old-taken?comp=block&blockid=QUFB", &[], b"x")?.ensure_success()?;
+
+    for (name, options) in [("old-archived", ""), ("old-append", ""), ("old-taken", "take_over true")] {
+        fixture.run("$RAW/offline", &format!("$RAW/{name}"), options)?.expect(79, "BlobArchived")?;
+        let copy = fixture.store.request("HEAD", &format!("raw/{name}"), &[], &[])?;
+        ensure_headers(&copy, &["Content-Length: 4"])?;
     }
     Ok(())
 }
