@@ -32,6 +32,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const SEND_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum size of a response body other than file content.
 const MAX_BODY_SIZE: u64 = 64 << 20;
+/// Number of internal server errors after which a caller that has another way takes it.
+const MAX_INTERNAL_ERRORS: u32 = 3;
 
 /// A client for one service, with its concurrency limiter.
 #[derive(Debug)]
@@ -121,9 +123,18 @@ impl Service {
         self.send(build, Response::is_transient, |_| None)
     }
 
-    /// Like [`Service::request`], but returns an internal server error at once, for a caller that has another way.
+    /// Like [`Service::request`], but returns a repeated internal server error, for a caller that has another way.
     pub(crate) fn try_request<'a>(&self, build: impl Fn() -> PreparedRequest<'a>) -> Result<Response, Error> {
-        self.send(build, |response| response.status != 500 && response.is_transient(), |_| None)
+        let mut internal_errors = 0;
+        let should_retry = |response: &Response| {
+            if response.status != 500 {
+                return response.is_transient();
+            }
+
+            internal_errors += 1;
+            internal_errors < MAX_INTERNAL_ERRORS && response.is_transient()
+        };
+        self.send(build, should_retry, |_| None)
     }
 
     /// Like [`Service::request`], but fills `buffer` from the body of a successful response.
@@ -151,7 +162,7 @@ impl Service {
     fn send<'a>(
         &self,
         build: impl Fn() -> PreparedRequest<'a>,
-        should_retry: fn(&Response) -> bool,
+        mut should_retry: impl FnMut(&Response) -> bool,
         mut read_body: impl FnMut(&mut Body) -> Option<io::Result<()>>,
     ) -> Result<Response, Error> {
         self.retry_with_pause(|retry_after| {

@@ -35,10 +35,11 @@ impl Azure {
         source: &Entry,
         existing: Option<&Entry>,
     ) -> Result<Option<WriteOutcome>, Error> {
-        if reference.scheme != SCHEME
-            || !self.destination.accepts_copies()
-            || !is_same_cloud(&reference.endpoint, self.api.account.endpoint())
-        {
+        if reference.scheme != SCHEME || !self.destination.accepts_copies() {
+            return Ok(None);
+        }
+        if !is_same_cloud(&reference.endpoint, self.api.account.endpoint()) {
+            self.destination.stop_copies("the two endpoints are not known to be in the same Azure cloud");
             return Ok(None);
         }
 
@@ -71,11 +72,17 @@ impl Azure {
                 .header("x-ms-source-if-match", &source.version)
         };
 
-        // The first block shows whether the service can copy this blob. After it, an internal error is retried.
+        // The first block shows whether the service can copy this blob. Once it has copied one, in any
+        // attempt, internal errors are retried as usual, because the node would have to start over.
         let copied = upload.copied();
         let missing: Vec<u32> = (0..count).filter(|number| !copied.contains(number)).collect();
         if let Some((first, others)) = missing.split_first() {
-            let is_complete = self.copy_block(request_for(*first).with_fallback(), reference)?
+            let mut request = request_for(*first);
+            if copied.is_empty() {
+                request = request.with_fallback();
+            }
+
+            let is_complete = self.copy_block(request, reference)?
                 && copy_concurrently(others, |number| self.copy_block(request_for(number), reference))?;
             if !is_complete {
                 return Ok(None);
@@ -100,7 +107,8 @@ impl Azure {
         match response.status {
             // If the source has changed, the node has nothing to copy either.
             200..300 | 412 => {}
-            401 | 403 | 405 | 501 => self.destination.stop_copies(reason()),
+            401 | 405 | 501 => self.destination.stop_copies(reason()),
+            // This includes 403, which has the same code for the source's firewall as for the ACL of one path.
             _ => self.destination.note_fallback(reason()),
         }
         Ok(response.is_success())
@@ -113,10 +121,16 @@ impl Azure {
         existing: Option<&Entry>,
     ) -> Result<Option<WriteOutcome>, Error> {
         let path = self.writable_blob(source)?;
+        if reference.is_secret {
+            let cause = "an append or page blob would show the source's SAS to its readers";
+            self.note_failed_copy(&path, cause);
+            return Ok(None);
+        }
+
         if existing.is_some_and(list::is_pending_copy) {
             let found = self.api.send(&Request::head(&path))?;
             if RULES.own_value(&found, ORIGIN) == Some(&self.destination.stored(source).origin) {
-                return self.complete_copy(&path, reference, source, found).map(Some);
+                return self.wait_for_copy(&path, found).map(Some);
             }
         } else if existing.is_some() || self.destination.is_write_only() {
             let cause = "the service would empty an append or page blob before it has the new content";
@@ -131,7 +145,7 @@ impl Azure {
             .header("x-ms-source-if-match", &source.version);
         let response = self.create_blob(&request, source, existing)?;
         if response.is_success() {
-            return self.complete_copy(&path, reference, source, response).map(Some);
+            return self.wait_for_copy(&path, response).map(Some);
         }
 
         // Copy Blob takes no token for its source, so its refusal says nothing about block blobs.
@@ -142,28 +156,6 @@ impl Azure {
     fn note_failed_copy(&self, path: &str, cause: &str) {
         self.destination
             .note_fallback(format_args!("cannot {OPERATION} {}: {cause}", self.api.object_name(path)));
-    }
-
-    /// Waits for a copy, and removes a connection's SAS from the `x-ms-copy-source` that the blob shows to its
-    /// readers. Set Blob Properties does that, but also clears every content header that it does not set.
-    fn complete_copy(
-        &self,
-        path: &str,
-        reference: &Reference,
-        source: &Entry,
-        started: Response,
-    ) -> Result<WriteOutcome, Error> {
-        match self.wait_for_copy(path, started)? {
-            WriteOutcome::Done { version: Some(version) } if reference.is_secret => {
-                let request = Request::put(path)
-                    .query("comp", "properties")
-                    .header("if-match", version)
-                    .headers(RULES.content_headers(&self.destination.stored(source).properties))
-                    .headers(source.properties.md5.as_ref().map(super::md5_header));
-                self.write_outcome(path, &self.api.send(&request)?)
-            }
-            outcome => Ok(outcome),
-        }
     }
 
     /// Polls until the copy that `response` describes has ended.
@@ -196,14 +188,22 @@ impl Azure {
 /// Returns `true` if two endpoints belong to the same service. A reference to the source has a credential,
 /// which no other service may see.
 fn is_same_cloud(source: &str, destination: &str) -> bool {
-    let cloud = |endpoint: &str| {
-        let uri: Uri = endpoint.parse().ok()?;
-        let authority = uri.authority()?.as_str();
-        let domain = authority.split_once('.').map(|(_, domain)| domain);
-        let domain = domain.filter(|domain| domain.starts_with("blob.core.")).unwrap_or(authority);
-        Some(format!("{}://{domain}", uri.scheme_str()?))
+    cloud_of(source).is_some_and(|source| Some(source) == cloud_of(destination))
+}
+
+/// Returns an endpoint's scheme, domain and port, without its account, DNS zone or `privatelink` label.
+fn cloud_of(endpoint: &str) -> Option<String> {
+    let uri: Uri = endpoint.to_ascii_lowercase().parse().ok()?;
+    let scheme = uri.scheme_str()?;
+    let port = uri.port_u16().unwrap_or(if scheme == "https" { 443 } else { 80 });
+
+    let host = uri.host()?;
+    let domain = if host.ends_with(".blob.storage.azure.net") {
+        ".blob.core.windows.net"
+    } else {
+        host.find(".blob.core.").map_or(host, |start| &host[start..])
     };
-    cloud(source).is_some_and(|source| Some(source) == cloud(destination))
+    Some(format!("{scheme}://{domain}:{port}"))
 }
 
 #[cfg(test)]
@@ -218,5 +218,9 @@ mod tests {
         assert!(!is_same_cloud("http://127.0.0.1:1/a", "http://127.0.0.1:2/a"));
         assert!(!is_same_cloud(source, "http://b.blob.core.windows.net"));
         assert!(!is_same_cloud(source, "https://b.blob.core.example.org"));
+        assert!(is_same_cloud(source, "https://b.z1.blob.storage.azure.net"));
+        assert!(is_same_cloud(source, "https://b.privatelink.Blob.core.windows.net:443"));
+        assert!(!is_same_cloud(source, "https://b.z1.blob.storage.azure.net.example.org"));
+        assert!(!is_same_cloud(source, "https://b.blob.core.windows.net.example.org"));
     }
 }

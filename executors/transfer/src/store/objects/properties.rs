@@ -189,7 +189,7 @@ impl PropertyRules {
         headers
     }
 
-    pub(in crate::store) fn content_headers(&self, properties: &Properties) -> HeaderList {
+    fn content_headers(&self, properties: &Properties) -> HeaderList {
         let header = |(name, value): (&str, &mut Option<String>)| {
             Some((format!("{}{name}", self.content_prefix), value.take()?))
         };

@@ -82,7 +82,7 @@ impl<'a> Request<'a> {
         self.header("content-md5", BASE64.encode(md5))
     }
 
-    /// Marks a request that is not repeated after an internal server error, because there is another way.
+    /// Marks a request that is given up after a few internal server errors, because there is another way.
     pub(in crate::store) fn with_fallback(self) -> Request<'a> {
         Request { has_fallback: true, ..self }
     }

@@ -61,7 +61,7 @@ impl S3 {
         match (response.status, list::error_code(&response.body).as_str()) {
             // An object has changed or is archived, so the node has nothing to copy either.
             (412, _) | (_, "InvalidObjectState" | "NoSuchKey") => {}
-            (400 | 403 | 405 | 501, _) => self.destination.stop_copies(reason),
+            (400 | 405 | 501, _) => self.destination.stop_copies(reason),
             _ => self.destination.note_fallback(reason),
         }
         None

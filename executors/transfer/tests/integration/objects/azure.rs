@@ -237,6 +237,7 @@ fn works_across_accounts_and_with_minimal_permissions() -> Result<()> {
     }
     fixture.check(cases![
         downloads_blob_with_read_permission,
+        server_side::copy_does_not_record_the_sas_of_its_source,
         uploads_to_drop_box,
         uploads_without_read_permission,
         tests_connection_with_container_sas,

@@ -14,7 +14,7 @@ pub(super) const WITH_FAULTS: &[(&str, Case)] = cases![
     unfinished_source_fails,
     interrupted_append_blob_is_no_source,
     refusal_is_explained_once,
-    later_block_is_retried,
+    any_block_is_retried,
     only_forbidden_tags_are_tried_again,
     backup_keeps_object_that_it_cannot_read,
     listing_skips_unfinished_copy,
@@ -83,6 +83,15 @@ pub(super) fn replaces_append_blob_through_the_node(fixture: &Fixture<'_>) -> Re
     Ok(())
 }
 
+pub(super) fn copy_does_not_record_the_sas_of_its_source(fixture: &Fixture<'_>) -> Result<()> {
+    put_append_blob(fixture, "raw/audit", b"line")?;
+    fixture.copy("az://rl/raw/audit", "$RAW/audit-2", "")?.expect(0, FALLBACK)?;
+
+    let copy = fixture.store.get("raw/audit-2")?;
+    ensure!(copy.text() == "line" && copy.header("x-ms-copy-source").is_empty(), "{copy:?}");
+    Ok(())
+}
+
 /// Starts a copy of `raw/moved` over other content, and kills it while it waits for its second block.
 fn kill_during_copy(fixture: &Fixture<'_>, name: &str) -> Result<()> {
     let path = format!("raw/{name}");
@@ -106,8 +115,11 @@ fn killed_copy_keeps_old_content_and_resumes(fixture: &Fixture<'_>) -> Result<()
     let content = random_bytes(LARGE);
     fixture.store.put("raw/moved", &[], &content)?;
     kill_during_copy(fixture, "resumed")?;
-    fixture.copy("$RAW/moved", "$RAW/resumed", "")?;
-    ensure!(fixture.proxy.count("blockid=") == 1 && fixture.proxy.large_requests() == 0);
+
+    // So many errors would leave a new copy to the node.
+    let spec = fixture.spec("$RAW/moved", "$RAW/resumed", "");
+    run_with(fixture, &spec, time_out(SECOND_BLOCK, 3))?.expect(0, "complete")?;
+    ensure!(fixture.proxy.count("blockid=") == 4 && fixture.proxy.large_requests() == 0);
     ensure!(fixture.store.get("raw/resumed")?.body == content);
 
     // The node does not adopt a block whose hash it does not know.
@@ -162,7 +174,7 @@ fn refusal_is_explained_once(fixture: &Fixture<'_>) -> Result<()> {
     }
 
     // Only a refusal that concerns all blobs stops further attempts.
-    for (status, attempts) in [(403, 1), (500, 2)] {
+    for (status, attempts) in [(501, 1), (403, 2), (500, 6)] {
         let spec = fixture.spec("$RAW/walled/", &format!("$RAW/walled-{status}/"), "exact true\nat_once 1");
         let refuse =
             move |head: &str| head.contains(COPY_SOURCE).then(|| failure(status, "CannotVerifyCopySource"));
@@ -176,13 +188,19 @@ fn refusal_is_explained_once(fixture: &Fixture<'_>) -> Result<()> {
     Ok(())
 }
 
-fn later_block_is_retried(fixture: &Fixture<'_>) -> Result<()> {
+/// Answers the first `count` requests that contain `text` with an internal error.
+fn time_out(text: &'static str, count: usize) -> impl FnMut(&str) -> Option<String> + Send + 'static {
+    let mut errors = vec![failure(500, "OperationTimedOut"); count];
+    move |head: &str| if head.contains(text) { errors.pop() } else { None }
+}
+
+fn any_block_is_retried(fixture: &Fixture<'_>) -> Result<()> {
     fixture.store.put("raw/retried", &[], &random_bytes(LARGE))?;
-    let mut error = Some(failure(500, "CannotVerifyCopySource"));
-    let fail_once = move |head: &str| if head.contains(SECOND_BLOCK) { error.take() } else { None };
-    run_with(fixture, &fixture.spec("$RAW/retried", "$RAW/retried-2", ""), fail_once)?
-        .expect(0, "complete")?;
-    ensure!(fixture.proxy.count("blockid=") == 3 && fixture.proxy.large_requests() == 0);
+    for (to, block) in [("$RAW/retried-1", COPY_SOURCE), ("$RAW/retried-2", SECOND_BLOCK)] {
+        run_with(fixture, &fixture.spec("$RAW/retried", to, ""), time_out(block, 1))?
+            .expect(0, "complete")?;
+        ensure!(fixture.proxy.count("blockid=") == 3 && fixture.proxy.large_requests() == 0);
+    }
     Ok(())
 }
 
