@@ -353,7 +353,7 @@ impl Sink for Azure {
     }
 
     fn losses(&self, source: &Entry) -> Vec<Loss> {
-        self.destination.stored(source).losses
+        self.destination.losses(source)
     }
 
     fn may_delete_first(&self, existing: &Entry, source: &Entry) -> bool {

@@ -156,7 +156,7 @@ impl Sink for Gcs {
     }
 
     fn losses(&self, source: &Entry) -> Vec<Loss> {
-        self.destination.stored(source).losses
+        self.destination.losses(source)
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error> {

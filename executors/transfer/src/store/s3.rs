@@ -295,7 +295,7 @@ impl Sink for S3 {
     }
 
     fn losses(&self, source: &Entry) -> Vec<Loss> {
-        self.destination.stored(source).losses
+        self.destination.losses(source)
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], existing: Option<&Entry>) -> Result<WriteOutcome, Error> {

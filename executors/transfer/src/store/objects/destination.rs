@@ -1,7 +1,9 @@
 //! The decisions that every object store makes as a destination: what to store, when a copy is current, and
 //! what to do with credentials or services that allow less than usual.
 
+use std::collections::HashSet;
 use std::fmt::Display;
+use std::hash::BuildHasher as _;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{PoisonError, RwLock};
 
@@ -9,13 +11,19 @@ use super::properties::{PropertyRules, Refused, Stored, TagRefusal};
 use super::{HeaderList, Protocol};
 use crate::error::{Error, Origin};
 use crate::http::{Class, ErrorResponse, Response};
-use crate::store::{Comparison, Entries, Entry};
+use crate::store::{Comparison, Entries, Entry, Loss};
 use crate::task::progress;
+
+/// Maximum number of copies without tags that are remembered, in about 20 MiB. The next one is written again,
+/// which shows whether the service still refuses tags.
+const MAX_UNTAGGED: usize = 1_800_000;
 
 #[derive(Debug)]
 pub(in crate::store) struct Destination {
     rules: &'static PropertyRules,
     refused: RwLock<Refused>,
+    /// Hashes of the fingerprints of sources whose current copies were made while the service had no tags.
+    untagged: RwLock<HashSet<u64>>,
     /// The credentials cannot list or read, so every write is unconditional.
     is_write_only: AtomicBool,
     /// The service has refused a server-side copy, so it is not asked again.
@@ -29,6 +37,7 @@ impl Destination {
         Destination {
             rules,
             refused: RwLock::default(),
+            untagged: RwLock::default(),
             is_write_only: AtomicBool::new(false),
             refuses_copies: AtomicBool::new(false),
             has_noted_fallback: AtomicBool::new(false),
@@ -76,13 +85,29 @@ impl Destination {
             return Comparison::Same;
         }
 
-        // An earlier run may have found that the service has no tags. This run then reports their loss too.
+        // An earlier run may have found that the service has no tags. It may have them by now, so that says
+        // nothing about other objects.
         let without_tags = Refused { tags: Some(TagRefusal::Unsupported), ..Refused::default() };
-        let is_current = origin == self.rules.translate(source, &without_tags).origin;
-        if is_current {
-            self.refused.write().unwrap_or_else(PoisonError::into_inner).tags = without_tags.tags;
+        if origin != self.rules.translate(source, &without_tags).origin {
+            return Comparison::Different;
         }
-        Comparison::from(is_current)
+
+        let mut untagged = self.untagged.write().unwrap_or_else(PoisonError::into_inner);
+        let hash = untagged.hasher().hash_one(source.fingerprint());
+        if untagged.len() < MAX_UNTAGGED {
+            untagged.insert(hash);
+        }
+        Comparison::from(untagged.contains(&hash))
+    }
+
+    /// Returns what the copy of `source` lacks, whether this run writes it or has found it to be current.
+    pub(in crate::store) fn losses(&self, source: &Entry) -> Vec<Loss> {
+        let mut refused = self.refused.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let untagged = self.untagged.read().unwrap_or_else(PoisonError::into_inner);
+        if untagged.contains(&untagged.hasher().hash_one(source.fingerprint())) {
+            refused.tags = Some(TagRefusal::Unsupported);
+        }
+        self.rules.translate(source, &refused).losses
     }
 
     /// Sends a request that creates an object with the properties of `source`. If it fails because of tags or

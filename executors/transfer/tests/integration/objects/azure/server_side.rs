@@ -218,6 +218,14 @@ fn only_forbidden_tags_are_tried_again(fixture: &Fixture<'_>) -> Result<()> {
             run.expect(0, "tags (the destination refuses them)")?.expect_output("copied", copied)?;
         }
     }
+
+    // Once the service has tags, only the old copy lacks them.
+    fixture.store.put("raw/labeled/y", &["x-ms-tags: team=etl"], b"2")?;
+    for copied in [1, 0] {
+        let run = fixture.run("$RAW/labeled/", "$RAW/labeled-400/", "at_once 1")?.expect(0, "altered x")?;
+        run.expect_output("copied", copied)?.expect_output("altered", 1)?;
+        ensure!(fixture.store.get("raw/labeled-400/y?comp=tags")?.text().contains("etl"));
+    }
     Ok(())
 }
 
