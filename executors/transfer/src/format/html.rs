@@ -1,6 +1,7 @@
 //! `extract: html`: makes one record of a web page, with its main text as found by Mozilla's Readability
 //! algorithm (`dom_smoothie`).
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::io::Read;
 
@@ -35,6 +36,8 @@ const SEPARATED: &str = "aside, button, dialog, fieldset, footer, form, header, 
                          pre h1, pre h2, pre h3, pre h4, pre h5, pre h6";
 /// The headline of an article, as opposed to the name of the site in a banner.
 const HEADLINE: &str = "article h1, main h1, body > h1";
+/// Bounds the search for a headline in a page without such markup.
+const MAX_HEADINGS: usize = 16;
 
 /// What is extracted from a page.
 #[derive(Debug, PartialEq, Eq)]
@@ -98,7 +101,7 @@ fn extract(html: &str) -> Result<Page, String> {
     }
     let document = parse(html)?;
     let declared = document.select("html").attr("lang").and_then(|tag| primary_language(&tag));
-    let headline = document.select_single(HEADLINE).formatted_text();
+    let headline = find_headline(&document);
     let config = Config { text_mode: TextMode::Formatted, ..Config::default() };
     let mut page =
         Readability::with_document(document, None, Some(config)).map_err(|error| error.to_string())?;
@@ -115,6 +118,26 @@ fn extract(html: &str) -> Result<Page, String> {
     let text = text.map(|text| restore_headline(&headline, title.as_deref().unwrap_or_default(), text));
     let language = declared.or_else(|| detect_language(text.as_deref()?));
     Ok(Page { title, text, language })
+}
+
+/// Returns the headline, which may be empty. If the markup does not tell which `h1` that is, it is the one that shares
+/// the most words with the title.
+fn find_headline(document: &Document) -> String {
+    let marked = document.select_single(HEADLINE);
+    if marked.exists() {
+        return marked.formatted_text().to_string();
+    }
+
+    let title = document.select_single("title").text();
+    let title_words: HashSet<String> = lowercase_words(&title).collect();
+
+    let headings = document.select("h1");
+    let candidates =
+        headings.iter().take(MAX_HEADINGS).filter(|heading| !heading.is("nav h1, aside h1, footer h1"));
+    candidates
+        .map(|heading| heading.formatted_text().to_string())
+        .min_by_key(|text| Reverse(lowercase_words(text).filter(|word| title_words.contains(word)).count()))
+        .unwrap_or_default()
 }
 
 /// Readability removes a headline that merely resembles the title, or that lies outside the main text. This puts it
@@ -288,6 +311,19 @@ mod tests {
         ] {
             let text = to_text(html).unwrap();
             assert_eq!(Vec::from_iter(text.split_whitespace()), ["Ferry", "Leaves", "at", "7."], "{html}");
+        }
+    }
+
+    #[test]
+    fn finds_the_headline_in_any_layout() {
+        for (body, expected) in [
+            ("<div id=content><h1>New ferry times</h1></div>", "New ferry times"),
+            ("<div><h1>Port</h1></div><div><h1>New ferry times</h1></div>", "New ferry times"),
+            ("<header><h1>Port</h1></header><main><h1>Boats</h1></main>", "Boats"),
+            ("<nav><h1>Menu</h1></nav>", ""),
+        ] {
+            let document = parse(&format!("<title>Ferry times | Port</title>{body}")).unwrap();
+            assert_eq!(find_headline(&document).trim(), expected, "{body}");
         }
     }
 
