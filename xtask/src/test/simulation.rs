@@ -11,12 +11,28 @@ use crate::command::run;
 
 /// How long the simulator tries fresh seeds, in seconds: by default, and with `--long`.
 const FRESH_SECONDS: [&str; 2] = ["60", "3600"];
+/// The slowest property tests: their crate, their module, and their full number of cases.
+const RANDOM_COMMANDS: [(&str, &str, u32); 3] = [
+    ("berth_state", "apply::tests::random::", 200),
+    ("berth_state", "lineage::tests::random::", 60),
+    ("berth_planner", "placement::tests::random::", 256),
+];
 
 /// Reruns the Raft driver's randomized tests with the full set of seeds. The crate tests run a few of them.
 pub(super) fn test_raft_seeds() -> Result<()> {
     let executables = executables::build(&["--tests"])?;
     let mut raft = executables::find(&executables, "berth_raft")?.run_tests();
     run(raft.arg("driver::").env("BERTH_TEST_SIZE", size()))
+}
+
+/// Reruns the slowest property tests with all of their cases. The crate tests run a quarter of them.
+pub(super) fn test_random_commands() -> Result<()> {
+    let executables = executables::build(&["--tests"])?;
+    for (target, module, cases) in RANDOM_COMMANDS {
+        let mut tests = executables::find(&executables, target)?.run_tests();
+        run(tests.arg(module).env("PROPTEST_CASES", cases.to_string()))?;
+    }
+    Ok(())
 }
 
 pub(super) fn test_fixed_seeds() -> Result<()> {

@@ -304,6 +304,7 @@ pub(super) const SUITES: &[Suite] = &[
         about: "the deterministic simulation in an optimized build: many fixed seeds, injected bugs, and fresh seeds",
         steps: &[
             custom("simulation: Raft seeds", 3, &[], simulation::test_raft_seeds),
+            custom("simulation: random commands", 10, &[], simulation::test_random_commands),
             standalone("simulation: fixed seeds", 15, &[], simulation::test_fixed_seeds).exclusive(),
             standalone("simulation: injected bugs", 5, &[], simulation::test_injected_bugs).exclusive(),
             standalone("simulation: fresh seeds", 4, &[], simulation::test_fresh_seeds).exclusive(),

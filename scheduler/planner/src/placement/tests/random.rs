@@ -90,6 +90,8 @@ fn apply_op(leader: &mut TestLeader, op: Op) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
     #[test]
     fn planner_converges_and_places_everything_that_fits(tenants in vec(any_tenant(), 8), turns in vec(any_op(), 1..50)) {
         let mut leader = TestLeader::with(&["4/4/3", "6/4", "5/8/6"], &["t0", "t1", "t2", "t3", "t4"]);

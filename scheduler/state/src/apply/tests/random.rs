@@ -493,7 +493,7 @@ pub(crate) fn settle(cluster: &mut Cluster) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, max_shrink_time: 30_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 50, max_shrink_time: 30_000, ..ProptestConfig::default() })]
 
     #[test]
     fn random_commands_preserve_invariants_and_liveness(

@@ -96,7 +96,7 @@ fn wrongly_fresh(lake: &Lake) -> Option<String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(60))]
+    #![proptest_config(ProptestConfig::with_cases(15))]
 
     #[test]
     fn fresh_windows_have_the_newest_data(steps in proptest::collection::vec(step(), 1..50), room in prop_oneof![Just(3usize), Just(4096)]) {
