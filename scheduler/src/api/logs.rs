@@ -14,7 +14,6 @@ use berth_proto::v1::{self, ErrorCode, LogStream, log_chunk, read_logs_request};
 use berth_state::State;
 use berth_types::id::{AttemptHandle, RunHandle, StepHandle};
 use futures_util::StreamExt;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
@@ -59,12 +58,7 @@ impl Logs for Api {
 
             // The node's copy is not read, because the secrets to mask in it are no longer known.
             let catalog = task_logs.segment_source.catalog();
-            let wanted = request.clone();
-            let search = spawn_blocking(move || {
-                let source = run.find_attempt(&catalog, &wanted);
-                source.map(|source| (StoredLog::of_compacted(&run, source), catalog))
-            });
-            let (stored, catalog) = search.await.map_err(std::io::Error::from)??;
+            let stored = StoredLog::of_compacted(&run, run.find_attempt(&catalog, &request)?);
             let chunks = stored.read(catalog, request, "", UnavailableReason::Compacted).await?;
             return Ok(Response::new(Box::pin(chunks.take_until(admitted.revoked()))));
         }

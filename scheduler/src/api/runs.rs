@@ -16,7 +16,6 @@ use berth_types::model::{Step, TaskState};
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 use futures_util::StreamExt as _;
-use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
 use super::authorize::Authorized;
@@ -80,10 +79,7 @@ impl Runs for Api {
             FoundRun::Detailed(run) => task_page(state, &find_steps(state, run, &request.task)?, &request),
             FoundRun::Summary(id) => {
                 let catalog = admitted.server.task_logs.segment_source.catalog();
-                let run = CompactedRun::new(state, id);
-                spawn_blocking(move || run.task_page(&catalog, &request))
-                    .await
-                    .map_err(std::io::Error::from)??
+                CompactedRun::new(state, id).task_page(&catalog, &request)?
             }
         };
         Ok(Response::new(v1::ListTasksReply { tasks, next_page_token, as_of_index: view.applied.index }))
