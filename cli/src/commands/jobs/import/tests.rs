@@ -202,7 +202,8 @@ fn existing_files_are_never_overwritten() {
 fn chronos_settings_are_converted() {
     let pair = |value| json!({ "name": "A", "value": value });
     for (job, expected) in [
-        (json!({ "schedule": "R//PT1H", "epsilon": "PT30M" }), "catch_up: { policy: latest, window: 30m }"),
+        (json!({ "schedule": "R//PT1H", "epsilon": "PT30M" }), "# Note: epsilon"),
+        (json!({ "schedule": "R/2026-01-01/P1D", "epsilon": "PT60S" }), r#"{ iso: "R/2026-01-01/P1D" }"#),
         (json!({ "schedule": "R//PT1H", "concurrent": "true" }), "concurrency: unlimited"),
         (json!({ "shell": "false", "arguments": ["a b"] }), r#"["x", "a b"]"#),
         (json!({ "command": "x $A", "environmentVariables": [pair("1"), pair("2")] }), r#""A": "1""#),

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use jiff::{Span, SpanRelativeTo, Timestamp};
 use serde_json::{Value, json};
 
 use crate::commands::jobs::import::draft::Unsupported;
-use crate::commands::jobs::import::fields::{boolean, discard, flag, remove_nulls, scalar, text, translate};
+use crate::commands::jobs::import::fields::{boolean, flag, remove_nulls, scalar, text, translate};
 use crate::commands::jobs::import::job_name::sanitize;
 
 /// The three-letter time zone IDs of Java, as `java.time.ZoneId.SHORT_IDS` defines them.
@@ -150,7 +150,7 @@ fn schedule(job: &mut Value, unsupported: &mut Vec<Unsupported>) -> Option<Value
         return None;
     }
 
-    let mut schedule = json!({ "iso": iso, "catch_up": catch_up(job) });
+    let mut schedule = json!({ "iso": iso, "catch_up": "latest" });
     let zone = text(job, "/scheduleTimeZone");
     if start.is_empty() {
         // Chronos starts such a schedule when it is submitted, in UTC whatever its time zone. Unlike the repetitions
@@ -173,16 +173,6 @@ fn schedule(job: &mut Value, unsupported: &mut Vec<Unsupported>) -> Option<Value
         schedule["iso"] = json!(format!("{repeats}/{day}T{time}{}/{period}", offset.unwrap_or_default()));
     }
     Some(schedule)
-}
-
-/// A missed time runs late, within `epsilon` if the job has one.
-fn catch_up(job: &mut Value) -> Value {
-    let epsilon = job["epsilon"].as_str().and_then(|text| text.parse::<Span>().ok());
-    let window = epsilon.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
-    let Some(seconds @ 1..) = window.map(|window| window.as_secs()) else { return json!("latest") };
-
-    discard(job, &["epsilon"]);
-    json!({ "policy": "latest", "window": format!("{seconds}s") })
 }
 
 /// Converts a custom ID of `java.util.TimeZone`, such as `GMT+8` or `GMT-0330`, to an ISO 8601 offset.
