@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::slice;
 
 use super::draft::{USER, Unsupported};
 use super::shell::{Command, Script, file_name};
@@ -21,6 +22,10 @@ const SPECIAL_FILES: [&str; 14] = [
 const TEXT_PROGRAMS: [&str; 6] = ["date", "echo", "expr", "logger", "printf", "tr"];
 /// Programs that change the files that they are given.
 const WRITERS: [&str; 6] = ["mkdir", "mv", "rm", "rmdir", "tee", "touch"];
+/// Programs that `find` can run without changing what it finds.
+const READERS: [&str; 9] = ["cat", "du", "echo", "grep", "ls", "md5sum", "sha256sum", "stat", "wc"];
+/// Words without a slash that name hidden files in the root directory.
+const ROOT_ENTRIES: [&str; 10] = [".", "*", "boot", "data", "home", "media", "mnt", "srv", "tmp", "var"];
 /// Programs that connect to a server on the same host by default.
 const LOCAL_CLIENTS: [&str; 8] =
     ["mariadb-dump", "mongodump", "mysql", "mysqldump", "pg_dump", "pg_dumpall", "psql", "redis-cli"];
@@ -52,7 +57,7 @@ pub(super) fn network_dependency(script: &Script, env: &BTreeMap<&str, &str>) ->
     report(BTreeSet::new(), uses_localhost(script, env))
 }
 
-fn report(paths: BTreeSet<&str>, has_localhost: bool) -> Option<Unsupported> {
+fn report(paths: BTreeSet<String>, has_localhost: bool) -> Option<Unsupported> {
     let reason = match (paths.is_empty(), has_localhost) {
         (true, false) => return None,
         (true, true) => LOCALHOST.to_owned(),
@@ -68,22 +73,72 @@ fn report(paths: BTreeSet<&str>, has_localhost: bool) -> Option<Unsupported> {
     Some(Unsupported::new(format!("the host's {}", names.join(", ")), reason))
 }
 
-fn hidden_paths<'a>(script: &'a Script, env: &BTreeMap<&str, &'a str>) -> BTreeSet<&'a str> {
-    let is_under = |path: &str, dirs: &[&str]| {
-        !path.contains("/..") && dirs.iter().any(|dir| Path::new(path).starts_with(dir))
-    };
-
-    let mentioned = script.commands.iter().flat_map(possible_paths).chain(env.values().copied());
-    let mut paths: BTreeSet<&str> = mentioned.flat_map(absolute_paths).collect();
-    paths.retain(|path| !is_under(path, &SYSTEM_DIRS));
+fn hidden_paths(script: &Script, env: &BTreeMap<&str, &str>) -> BTreeSet<String> {
+    let mut read: Vec<String> = env.values().copied().flat_map(absolute_paths).map(str::to_owned).collect();
+    let mut written = Vec::new();
+    let mut directory: Option<String> = None;
 
     for command in &script.commands {
-        let operands = if WRITERS.contains(&command.program()) { &command.argv()[1..] } else { &[] };
-        paths.extend(command.outputs.iter().chain(operands).flat_map(|word| absolute_paths(word)));
+        for word in possible_paths(command) {
+            // Only the root directory is visible while some of its contents are not.
+            let is_in_root =
+                directory.as_deref() == Some("/") && (word.contains('/') || ROOT_ENTRIES.contains(&word));
+            read.extend(resolve(word, is_in_root.then_some("/")));
+        }
+        for word in command.outputs.iter().chain(written_operands(command)) {
+            written.extend(resolve(word, directory.as_deref()));
+        }
+
+        if command.program() == "cd" {
+            // A hidden directory is reported itself, which covers the paths in it.
+            let target = command.argv().get(1).and_then(|word| resolve(word, directory.as_deref()).pop());
+            directory = target.filter(|path| path == "/" || is_under(path, &SYSTEM_DIRS));
+        }
     }
 
-    paths.retain(|path| !is_under(path, &SPECIAL_FILES));
-    paths
+    read.retain(|path| !is_under(path, &SYSTEM_DIRS));
+    read.into_iter().chain(written).filter(|path| !is_under(path, &SPECIAL_FILES)).collect()
+}
+
+fn is_under(path: &str, dirs: &[&str]) -> bool {
+    !path.contains("/..") && dirs.iter().any(|dir| Path::new(path).starts_with(dir))
+}
+
+/// Returns the paths in a word as absolute ones. Without a `directory`, a relative path is left out.
+fn resolve(word: &str, directory: Option<&str>) -> Vec<String> {
+    let is_relative = !word.starts_with(['/', '$', '-']) && !word.contains([':', '=', '@', ' ']);
+    match directory {
+        Some(directory) if word == "." => vec![directory.to_owned()],
+        Some(directory) if is_relative => {
+            vec![format!("{}/{}", directory.trim_end_matches('/'), word.trim_start_matches("./"))]
+        }
+        _ => absolute_paths(word).into_iter().map(str::to_owned).collect(),
+    }
+}
+
+/// Returns the arguments that name what a command changes.
+fn written_operands(command: &Command) -> &[String] {
+    let arguments = command.argv().get(1..).unwrap_or_default();
+    match (command.program(), arguments) {
+        ("cp" | "rsync", [.., target]) => slice::from_ref(target),
+        ("tar", [mode, archive, ..]) if mode.contains('c') && mode.ends_with('f') => slice::from_ref(archive),
+        ("find", _) if has_writing_action(arguments) => {
+            let precedes_expression = |word: &&String| {
+                !word.starts_with(['-', '(', '!']) || ["-H", "-L", "-P"].contains(&word.as_str())
+            };
+            &arguments[..arguments.iter().take_while(precedes_expression).count()]
+        }
+        (program, _) if WRITERS.contains(&program) => arguments,
+        _ => &[],
+    }
+}
+
+/// Returns true if these arguments make `find` change files. It succeeds even if a program that it runs fails.
+fn has_writing_action(arguments: &[String]) -> bool {
+    let runs_writer = |pair: &[String]| {
+        ["-exec", "-execdir"].contains(&pair[0].as_str()) && !READERS.contains(&file_name(&pair[1]))
+    };
+    arguments.iter().any(|word| word == "-delete") || arguments.windows(2).any(runs_writer)
 }
 
 /// Returns the words of a command that may name files on its host.
@@ -138,15 +193,27 @@ fn uses_localhost(script: &Script, env: &BTreeMap<&str, &str>) -> bool {
     }
 
     let has_host_variable = env.contains_key("PGHOST") || env.contains_key("MYSQL_HOST");
-    let names_server = |word: &str| {
-        word.starts_with("-h") || word == "$" || word.contains("://") || word.to_lowercase().contains("host")
-    };
+    let has_server_in_variable = may_expand_to_server(script, env);
+    let is_server = |word: &str| names_server(word) || (word == "$" && has_server_in_variable);
     let mut commands = script.commands.iter().filter(|command| !TEXT_PROGRAMS.contains(&command.program()));
     commands.any(|command| {
-        let has_server = has_host_variable || command.words.iter().any(|word| names_server(word));
+        let has_server = has_host_variable || command.words.iter().any(|word| is_server(word));
         command.words.iter().any(|word| is_local(word))
             || (LOCAL_CLIENTS.contains(&command.program()) && !has_server)
     })
+}
+
+/// Returns true if the arguments of a database client in `text` select a server.
+fn names_server(text: &str) -> bool {
+    let has_option = text.split([' ', '=']).any(|word| word.starts_with("-h") || word == "--host");
+    has_option || ["://", "host=", "hostaddr=", "HOST="].into_iter().any(|marker| text.contains(marker))
+}
+
+/// Returns true if one of a script's variables names a server, or has an unknown value.
+fn may_expand_to_server(script: &Script, env: &BTreeMap<&str, &str>) -> bool {
+    let assignments = script.commands.iter().filter(|command| ["", "export"].contains(&command.program()));
+    assignments.flat_map(|command| &command.words).any(|word| names_server(word))
+        || script.inherited.iter().any(|name| env.get(name.as_str()).copied().is_none_or(names_server))
 }
 
 #[cfg(test)]
@@ -162,12 +229,21 @@ mod tests {
             ("cat /opt/a /optional /etc/../root >> /opt/log", "/etc/../root, /opt/log, /optional"),
             ("sed /old/d /var/a; df /", "/, /var/a"),
             ("mysqldump shop | gzip", "localhost"),
+            ("mysqldump ghost | gzip", "localhost"),
+            ("pg_dump $DB | gzip", "localhost"),
+            ("pg_dump $URL; psql host=db; mysql --host=db", ""),
+            ("find /opt/logs -mtime +7 -exec rm {} \\;", "/opt/logs"),
+            ("cd /opt/logs && find . -delete; x > out", "/opt/logs, /opt/logs/out"),
+            ("cp /etc/a /opt/b; tar czf /opt/c /etc", "/opt/b, /opt/c"),
+            ("cd / && tar cf - etc/a home var/log | ssh b 'cat >x'", "/home, /var/log"),
+            ("cd /opt && bin/x; find . -exec grep a {} +; rsync a web:b", ""),
             ("curl http://127.0.0.1/cron", "localhost"),
             ("cd / && /usr/bin/x /etc/x.conf > /dev/null 2>&1", ""),
             ("echo /a localhost | cut -d/ -f2; ssh db ls /var; rsync db:/a web:/b", ""),
             ("curl 'https://example.org/a?b=/c'; psql -h db", ""),
         ] {
-            let found = dependencies(&Script::scan(text), &BTreeMap::new());
+            let env = BTreeMap::from([("DB", "shop"), ("URL", "postgres://db/shop")]);
+            let found = dependencies(&Script::scan(text), &env);
             let lists: Vec<&str> =
                 found.iter().map(|item| item.what.trim_start_matches("the host's ")).collect();
             assert_eq!(lists.join(" | "), expected, "{text}");

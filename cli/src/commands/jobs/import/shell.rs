@@ -42,7 +42,7 @@ pub(super) struct Script {
     /// The simple commands, in the order in which they run.
     pub(super) commands: Vec<Command>,
     /// The variables that are read without a default value before the script sets them.
-    inherited: BTreeSet<String>,
+    pub(super) inherited: BTreeSet<String>,
     /// The variables that are set at the current position of the scan.
     assigned: BTreeSet<String>,
     has_background_command: bool,
