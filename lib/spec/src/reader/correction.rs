@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_types::job_spec::template::Template;
 use berth_types::name::is_env_name;
 
 use super::misplaced::{ATTEMPTS, COMMAND, CONTAINER_COMMAND, IMAGE, is_executor, outermost, task_path};
@@ -122,23 +123,97 @@ pub(super) fn expand(node: &Node, layout: &Layout) -> Option<String> {
 
 /// Converts a command line to the quoted items of a `command`. They start a shell if the line needs one.
 pub(crate) fn split_command(line: &str) -> Vec<String> {
-    let program = line.split_whitespace().next().unwrap_or_default();
-    let needs_shell = line.trim().contains(|c: char| "|<>&;()$*?~#\\\"'`\n".contains(c))
-        || program.contains('=')
-        || [".", "cd", "exec", "exit"].contains(&program);
-    if !needs_shell {
-        return line.split_whitespace().map(double_quote).collect();
+    plain_words(line).unwrap_or_else(|| shell_command(line, &[]))
+}
+
+/// Splits a line into quoted words, unless it needs a shell. A variable of the spec stays within one word.
+fn plain_words(line: &str) -> Option<Vec<String>> {
+    let mut words = vec![String::new()];
+    let mut rest = line.trim();
+    while let Some(next) = rest.chars().next() {
+        let token = match leading_variable(rest) {
+            Some(variable) => variable,
+            None if "|<>&;()$*?~#\\\"'`\n".contains(next) => return None,
+            None => &rest[..next.len_utf8()],
+        };
+        if next.is_whitespace() {
+            words.push(String::new());
+        } else {
+            words.last_mut()?.push_str(token);
+        }
+        rest = &rest[token.len()..];
     }
 
-    // `${HOME}` is meant for the shell, because the variables of a spec are in lowercase.
-    let mut parts = line.split("${");
-    let mut script = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let needs_escape = part.starts_with(char::is_uppercase) && !script.ends_with('$');
-        script.push_str(if needs_escape { "$${" } else { "${" });
-        script.push_str(part);
+    let program = words[0].as_str();
+    if program.contains('=') || [".", "cd", "exec", "exit"].contains(&program) {
+        return None;
     }
-    ["/bin/sh", "-c", script.as_str()].map(double_quote).into()
+    Some(words.iter().map(String::as_str).filter(|word| !word.is_empty()).map(double_quote).collect())
+}
+
+/// Returns the quoted items that run `line` in a shell, with `arguments` as its positional parameters.
+fn shell_command(line: &str, arguments: &[String]) -> Vec<String> {
+    let mut script = String::new();
+    for (at, next) in line.char_indices() {
+        let is_for_shell = line[at..].starts_with("${") && leading_variable(&line[at..]).is_none();
+        if is_for_shell && !script.ends_with('$') {
+            script.push('$');
+        }
+        script.push(next);
+    }
+
+    let mut items = Vec::from(["/bin/sh", "-c", script.as_str()].map(double_quote));
+    if !arguments.is_empty() {
+        // The first word after the script becomes `$0`.
+        items.push(double_quote("sh"));
+        items.extend_from_slice(arguments);
+    }
+    items
+}
+
+/// Returns the `${...}` at the start of `text`, if it is meant for Berth and not for a shell.
+fn leading_variable(text: &str) -> Option<&str> {
+    let inner = text.strip_prefix("${")?;
+    let name = &inner[..inner.find(['}', '$'])?];
+    let variable = &text[..name.len() + "${}".len()];
+
+    // No shell accepts a name with a dot, so a misspelled variable is left for the parser to report.
+    let is_dotted = name.trim_start_matches(char::is_alphanumeric).starts_with('.');
+    (is_dotted || Template::parse(variable).is_ok()).then_some(variable)
+}
+
+/// What one key contributes to a `command`.
+enum CommandPart {
+    Line(String),
+    /// The YAML of each item.
+    Items(Vec<String>),
+}
+
+impl CommandPart {
+    fn items(&self) -> Vec<String> {
+        match self {
+            CommandPart::Line(line) => split_command(line),
+            CommandPart::Items(items) => items.clone(),
+        }
+    }
+}
+
+/// Returns the quoted items of a command and its arguments. If either needs a shell, that shell gets both.
+fn join_command(parts: &[CommandPart]) -> Vec<String> {
+    use CommandPart::{Items, Line};
+
+    match parts {
+        [Line(line), Line(arguments)] => split_command(&format!("{} {arguments}", line.trim_end())),
+        [Line(line), Items(arguments)] if !arguments.is_empty() && plain_words(line).is_none() => {
+            let reads_arguments = ["$@", "$*", "\"$1", "${1"].into_iter().any(|name| line.contains(name));
+            let suffix = if reads_arguments { "" } else { " \"$@\"" };
+            shell_command(&format!("{}{suffix}", line.trim_end()), arguments)
+        }
+        [Items(program), Line(arguments)] if plain_words(arguments).is_none() => {
+            shell_command(&format!("\"$@\" {arguments}"), program)
+        }
+        _ => parts.iter().flat_map(CommandPart::items).collect(),
+    }
 }
 
 /// A map of the corrected spec.
@@ -147,8 +222,8 @@ struct Fields {
     /// The YAML of each value, by key.
     values: BTreeMap<String, String>,
     maps: BTreeMap<String, Fields>,
-    /// The items of `command`, which can come from several keys.
-    command: Vec<String>,
+    /// The parts of `command`, which can come from several keys.
+    command: Vec<CommandPart>,
 }
 
 impl Fields {
@@ -178,10 +253,8 @@ impl Fields {
         }
 
         match path {
-            COMMAND | CONTAINER_COMMAND if key == "args" => map.command.extend(command_items(key, value)),
-            COMMAND | CONTAINER_COMMAND => {
-                map.command.splice(..0, command_items(key, value));
-            }
+            COMMAND | CONTAINER_COMMAND if key == "args" => map.command.push(command_part(key, value)),
+            COMMAND | CONTAINER_COMMAND => map.command.insert(0, command_part(key, value)),
             _ => {
                 let attempts = if path == ATTEMPTS { attempts(key, value) } else { None };
                 map.values.insert(name, attempts.unwrap_or_else(|| flow(key, value)));
@@ -194,7 +267,8 @@ impl Fields {
         let maps =
             self.maps.iter().map(|(key, map)| pair(key, &format!("{{ {} }}", map.to_yaml().join(", "))));
         let values = self.values.iter().map(|(key, value)| pair(key, value));
-        let command = (!self.command.is_empty()).then(|| format!("command: [{}]", self.command.join(", ")));
+        let items = join_command(&self.command);
+        let command = (!items.is_empty()).then(|| format!("command: [{}]", items.join(", ")));
         maps.chain(values).chain(command).collect()
     }
 }
@@ -210,19 +284,19 @@ fn main_field(field: &str, value: &Node) -> Option<&'static str> {
     }
 }
 
-fn command_items(key: &str, value: &Node) -> Vec<String> {
+fn command_part(key: &str, value: &Node) -> CommandPart {
     match &value.value {
-        Value::Scalar(line) => split_command(&line.text),
+        Value::Scalar(line) => CommandPart::Line(line.text.clone()),
         // CI systems list whole command lines under these keys.
         Value::List(items) if ["script", "commands"].contains(&key) => {
             let lines: Vec<String> = items
                 .iter()
                 .map(|item| item.scalar().map_or_else(|| flow(key, item), |line| line.text.trim().to_owned()))
                 .collect();
-            split_command(&lines.join(" && "))
+            CommandPart::Line(lines.join(" && "))
         }
-        Value::List(items) => items.iter().map(|item| flow(key, item)).collect(),
-        Value::Map(_) => vec![flow(key, value)],
+        Value::List(items) => CommandPart::Items(items.iter().map(|item| flow(key, item)).collect()),
+        Value::Map(_) => CommandPart::Items(vec![flow(key, value)]),
     }
 }
 
@@ -316,6 +390,11 @@ mod tests {
                 "exec: { command: [/bin/sh, -c, 'ls $${HOME} > ${run.dir}/a'] }",
             ),
             ("script: [make, make test]", "exec: { command: [/bin/sh, -c, 'make && make test'] }"),
+            ("cmd: 'load  --to=${run.dir}/a'", "exec: { command: [load, '--to=${run.dir}/a'] }"),
+            ("cmd: 'x ${f%.gz} $${g}'", "exec: { command: [/bin/sh, -c, 'x $${f%.gz} $${g}'] }"),
+            ("cmd: a; b\nargs: [c d]", r#"exec: { command: [/bin/sh, -c, 'a; b "$@"', sh, c d] }"#),
+            ("cmd: a\nargs: $B", "exec: { command: [/bin/sh, -c, 'a $B'] }"),
+            ("cmd: [a]\nargs: $B", r#"exec: { command: [/bin/sh, -c, '"$@" $B', sh, a] }"#),
             ("exec: sleep 5", "exec: { command: [sleep, 5] }"),
             ("image: alpine:3.20", "container: { image: 'alpine:3.20' }"),
             ("args: [5]\ncommand: [sleep]\nimage: i", "container: { image: i, command: [sleep, 5] }"),
