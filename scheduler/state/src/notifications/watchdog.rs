@@ -2,6 +2,8 @@
 //!
 //! The job's own triggers drive it, so it needs no timer. A run that finishes resets it.
 
+use std::collections::BTreeSet;
+
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::job_spec::{JobSpec, JoinPolicy, NotificationTrigger, Notify, Overlap};
 use berth_types::model::{MissCause, MissStreak, NotificationEvent, RootCause, Run, RunState, RunWait};
@@ -312,13 +314,21 @@ fn longest_gap(successes: &[Success]) -> Millis {
 
 /// Returns the channels that subscribe to `late`, and that learn of the problem in no other way.
 fn channels_to_notify(state: &State, job: JobHandle, cause: MissCause) -> Vec<String> {
-    // A deadline reports every scheduled time and every run that is not done in time.
-    if spec_of(state, job).deadline.is_some() && !matches!(cause, MissCause::Upstream | MissCause::Unjoined) {
-        return Vec::new();
+    let mut run_alerts: BTreeSet<NotificationTrigger> = BTreeSet::new();
+    if matches!(cause, MissCause::Unfinished | MissCause::Cancelled) {
+        for alerts in unfinished_runs(state, job).filter_map(|run| state.run(run).alerts.as_ref()) {
+            run_alerts.extend(alerts.iter().copied());
+        }
     }
 
     let idle = find_idle_upstream(state, job);
     let is_informed = |own: &Notify| {
+        // A deadline may have reported the run that is in the way.
+        let was_sent = |trigger: NotificationTrigger| run_alerts.contains(&trigger) && own.includes(trigger);
+        if was_sent(NotificationTrigger::Late) || was_sent(NotificationTrigger::NeverStarted) {
+            return true;
+        }
+
         // Otherwise, a job whose runs all end at their timeout would report each of them.
         if keeps_failing(state, job) && own.includes(NotificationTrigger::Failed) {
             return true;

@@ -5,7 +5,7 @@ use berth_types::command::{Command, Emit, PauseRequest};
 use berth_types::fixtures::{test_job, test_task};
 use berth_types::id::{JobHandle, NodeHandle, RunHandle};
 use berth_types::job_spec::{
-    Deadline, JobSpec, JoinPolicy, Missed, Notify, Overlap, UpstreamJobs, UpstreamResult,
+    Deadline, JobSpec, JoinPolicy, Missed, NotificationTrigger, Notify, Overlap, UpstreamJobs, UpstreamResult,
 };
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
@@ -211,6 +211,24 @@ fn deadline_extends_the_limit_and_replaces_the_notification() {
     jobs.minutes(1);
     assert_eq!(jobs.status("a"), "stalled");
     assert_eq!(jobs.sent(), ["a never_started"; 2]);
+}
+
+#[test]
+fn stall_is_sent_to_a_channel_that_the_deadline_has_not_told() {
+    let plain = scheduled("a", 1, Overlap::Skip);
+    let deadline = Some(Deadline { after: Millis(5 * MINUTE), cancel: false });
+    let only_late = Notify { channel: "ops".into(), on: vec![NotificationTrigger::Late] };
+
+    let mut jobs = Jobs::new([JobSpec { deadline, notify: Some(vec![only_late]), ..plain.clone() }]);
+    jobs.minutes(8);
+    assert_eq!(jobs.sent(), ["a late"]);
+
+    // Neither the run nor its first skip has a deadline.
+    let mut jobs = Jobs::new([plain.clone()]);
+    jobs.minutes(2);
+    jobs.apply(JobSpec { deadline, ..plain });
+    jobs.minutes(6);
+    assert_eq!(jobs.sent(), ["a late"]);
 }
 
 #[test]
