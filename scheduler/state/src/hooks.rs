@@ -33,8 +33,8 @@ pub(crate) use crate::lineage::{
     is_wait_satisfied, repair_after, superseding_repair, target_window_for, uris_to_check, window_blocker,
 };
 pub(crate) use crate::notifications::{
-    arm_deadline, arm_missed_run_deadline, disarm_deadline, notify, observe_cancellation, observe_due_run,
-    observe_new_triggers, observe_skip,
+    arm_deadline, arm_missed_run_deadline, disarm_deadline, notify, observe_cancellation,
+    observe_dependencies, observe_due_run, observe_new_triggers, observe_skip,
 };
 pub(crate) use crate::recovery::update_recovered;
 pub(crate) use crate::services::{
@@ -95,6 +95,7 @@ pub(crate) fn slots_freed(cx: &mut Change<'_>, job: JobHandle) {
 /// A job is no longer paused or stopped.
 pub(crate) fn job_resumed(cx: &mut Change<'_>, job: JobHandle) {
     observe_new_triggers(cx, job);
+    observe_dependencies(cx, job);
     if let Some(dataset) = cx.state.dataset_of(job) {
         lineage::recheck_dataset(cx, dataset);
     }

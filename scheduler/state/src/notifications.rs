@@ -37,8 +37,8 @@ use crate::{Index, State, runs};
 
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
 pub(crate) use self::watchdog::{
-    observe_backlog, observe_cancellation, observe_downstream, observe_due_run, observe_new_triggers,
-    observe_run_end, observe_skip,
+    observe_backlog, observe_cancellation, observe_dependencies, observe_downstream, observe_due_run,
+    observe_new_triggers, observe_run_end, observe_skip,
 };
 
 /// Updates the job's failure streak with the result of a run, and sends the matching notification, if

@@ -214,11 +214,16 @@ fn has_schedule_ended(state: &State, handle: JobHandle) -> bool {
         && state.index.active_runs_of(handle).next().is_none()
 }
 
-/// Returns the direct upstream jobs without whose success a job cannot run.
+/// Returns the direct upstream jobs without whose results a job cannot run.
 pub(super) fn required_upstream(state: &State, job: JobHandle) -> impl Iterator<Item = JobHandle> + '_ {
     let job = state.job(job);
     let after = state.spec(job.spec).after.iter();
-    let required = after.filter(|after| after.on == UpstreamResult::Succeeded && !after.allow_gaps);
+    let required = after.filter(|after| match after.on {
+        UpstreamResult::Succeeded => !after.allow_gaps,
+        // Any one of several upstream jobs starts the job.
+        UpstreamResult::Ended => after.jobs.len() == 1,
+        UpstreamResult::Failed => false,
+    });
     required.flat_map(|after| &after.jobs).filter_map(move |name| state.job_named(job.tenant, name))
 }
 
@@ -250,6 +255,14 @@ fn check_upstream(state: &State, upstream: JobHandle, downstream: JobHandle) -> 
     let job = state.job(upstream);
     let spec = state.spec(job.spec);
 
+    // With `on: ended`, runs that fail or are cancelled start the downstream job too.
+    let after = state.spec(state.job(downstream).spec).after.as_ref();
+    let needs_success = after.is_some_and(|after| after.on == UpstreamResult::Succeeded);
+    let is_stalled = job
+        .misses
+        .as_ref()
+        .is_some_and(|misses| misses.stalled && (needs_success || misses.cause != MissCause::Cancelled));
+
     // The tasks that a downstream job depends on can succeed in a run that fails.
     let needs_whole_runs = required_tasks(state, upstream, downstream).is_empty();
 
@@ -263,9 +276,9 @@ fn check_upstream(state: &State, upstream: JobHandle, downstream: JobHandle) -> 
         IdleReason::Paused
     } else if state.has_inactive_triggers(upstream) {
         IdleReason::NotApplied
-    } else if job.misses.as_ref().is_some_and(|misses| misses.stalled) {
+    } else if is_stalled {
         IdleReason::Stalled
-    } else if keeps_failing(state, upstream) && needs_whole_runs {
+    } else if keeps_failing(state, upstream) && needs_success && needs_whole_runs {
         IdleReason::Failing
     } else if last_ran_on_schedule && spec.is_only_run_on_demand() {
         IdleReason::Unscheduled

@@ -2,7 +2,7 @@
 //!
 //! The job's own triggers drive it, so it needs no timer. A run that finishes resets it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::job_spec::{JobSpec, JoinPolicy, NotificationTrigger, Notify, Overlap};
@@ -145,8 +145,11 @@ pub(crate) fn observe_run_end(cx: &mut Change<'_>, handle: RunHandle, reason: &E
     }
 }
 
-/// Observes the downstream jobs that a finished, scheduled run cannot start.
+/// Observes the downstream jobs that a finished run releases, and those that a scheduled one cannot start.
 pub(crate) fn observe_downstream(cx: &mut Change<'_>, handle: RunHandle) {
+    let upstream = cx.state.run(handle).job;
+    release_downstream(cx, upstream);
+
     let run = cx.state.run(handle);
     if run.root_cause() != RootCause::Schedule || run.no_downstream {
         return;
@@ -176,6 +179,46 @@ pub(crate) fn observe_new_triggers(cx: &mut Change<'_>, job: JobHandle) {
     }
 }
 
+/// Observes the dependencies of and on a job that was applied or resumed. A job whose upstream job has no active
+/// trigger may never be due again, so it is stalled at once.
+pub(crate) fn observe_dependencies(cx: &mut Change<'_>, job: JobHandle) {
+    let mut dependents = vec![job];
+    if spec_of(cx.state, job).is_only_run_on_demand() {
+        dependents.extend(cx.state.triggered_by(job));
+    }
+
+    for dependent in dependents {
+        let miss = upstream_miss(cx, dependent);
+        if let Some(miss @ Miss::Upstream(IdleReason::NotApplied | IdleReason::Unscheduled)) = miss {
+            record_miss(cx, dependent, miss);
+        }
+    }
+    release_downstream(cx, job);
+}
+
+/// Ends the streaks of the direct and indirect downstream jobs that no upstream job holds up any longer. Those beyond
+/// the search limit end with their job's next run.
+fn release_downstream(cx: &mut Change<'_>, job: JobHandle) {
+    let mut pending: VecDeque<JobHandle> = held_downstream(cx.state, job).collect();
+    for _ in 0..SEARCHED_MAX {
+        let Some(downstream) = pending.pop_front() else { return };
+        if upstream_miss(cx, downstream).is_none() {
+            end_streak(cx, downstream);
+
+            let reads = cx.state.triggered_by(downstream).count();
+            cx.spend_on_reads(reads);
+            pending.extend(held_downstream(cx.state, downstream));
+        }
+    }
+}
+
+/// Returns the direct downstream jobs whose latest miss was caused by an upstream job.
+fn held_downstream(state: &State, job: JobHandle) -> impl Iterator<Item = JobHandle> + '_ {
+    state.triggered_by(job).filter(move |downstream| {
+        state.job(*downstream).misses.as_ref().is_some_and(|misses| misses.cause == MissCause::Upstream)
+    })
+}
+
 fn upstream_miss(cx: &mut Change<'_>, job: JobHandle) -> Option<Miss> {
     let reads = spec_of(cx.state, job).after.as_ref().map_or(0, |after| after.jobs.len());
     cx.spend_on_reads(reads);
@@ -186,16 +229,23 @@ fn upstream_miss(cx: &mut Change<'_>, job: JobHandle) -> Option<Miss> {
 /// slowest one sets the pace, so a join of an hourly and a daily job does not miss every hour.
 fn has_missed_join(state: &State, job: JobHandle) -> bool {
     let Some(after) = &spec_of(state, job).after else { return false };
-    // A task that the job depends on may be meant to run only on some dates.
-    if after.join != JoinPolicy::SameRun || !after.tasks.is_empty() {
+    if after.join != JoinPolicy::SameRun {
         return false;
     }
 
     let last_miss = state.job(job).misses.as_ref().map_or(Timestamp(0), |misses| misses.last);
-    let upstream_jobs = || required_upstream(state, job).map(move |upstream| state.job(upstream));
-    let dates = || upstream_jobs().map(|upstream| upstream.health_date);
-    upstream_jobs().all(|upstream| upstream.failing.is_none() && upstream.health_date > last_miss)
-        && dates().min() != dates().max()
+    let has_new_success = |handle: JobHandle| {
+        let upstream = state.job(handle);
+        let has_succeeded = match after.tasks_of(&upstream.name) {
+            [] => upstream.failing.is_none(),
+            // A task may be meant to run only on some dates.
+            tasks => runs::are_tasks_done(state, handle, upstream.health_date, tasks),
+        };
+        has_succeeded && upstream.health_date > last_miss
+    };
+
+    let dates = || required_upstream(state, job).map(move |upstream| state.job(upstream).health_date);
+    dates().min() != dates().max() && required_upstream(state, job).all(has_new_success)
 }
 
 fn record_miss(cx: &mut Change<'_>, job: JobHandle, miss: Miss) {
@@ -234,6 +284,8 @@ fn is_stalled(cx: &mut Change<'_>, job: JobHandle, miss: Miss, misses: &MissStre
         Miss::CatchUp => is_repeated && elapsed > BURST_GRACE,
         // The upstream job has already had a streak of its own.
         Miss::Upstream(IdleReason::Stalled | IdleReason::Failing) => true,
+        // There may never be another miss.
+        Miss::Upstream(IdleReason::NotApplied | IdleReason::Unscheduled) => true,
         Miss::Cancelled | Miss::Full | Miss::Upstream(_) => is_repeated,
         Miss::Unjoined => is_repeated && elapsed > longest_gap(&recent_successes(cx, job)),
     }
@@ -368,8 +420,17 @@ fn notify_stalled(cx: &mut Change<'_>, job: JobHandle) {
     notify_channels(cx, job, &event, |rule| is_recipient(&misses, rule, NotificationTrigger::Late));
 }
 
-/// Ends a job's streak of misses, and resolves the alerts about it.
+/// Ends a job's streak of misses, and those that it has caused downstream.
 fn reset(cx: &mut Change<'_>, job: JobHandle) {
+    let was_stalled = cx.state.job(job).misses.as_ref().is_some_and(|misses| misses.stalled);
+    end_streak(cx, job);
+    if was_stalled {
+        release_downstream(cx, job);
+    }
+}
+
+/// Ends a job's streak of misses, and resolves the alerts about it.
+fn end_streak(cx: &mut Change<'_>, job: JobHandle) {
     let Some(misses) = cx.state.job(job).misses.clone() else { return };
     runs::record_misses(cx, job, None);
     notify_channels(cx, job, &NotificationEvent::StallEnded, |rule| {

@@ -191,6 +191,10 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
         let started_by = Some(cx.actor.clone());
         request_run(cx, job, RunRequest { started_by, params, no_downstream, forced, pinned, ..request })
     });
+
+    if changed {
+        hooks::observe_dependencies(cx, job);
+    }
     Ok(Reply::Submitted { job, version: cx.state.job(job).version, changed, run })
 }
 

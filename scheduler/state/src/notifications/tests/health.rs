@@ -298,13 +298,15 @@ fn failing_upstream_job_is_reported_once_to_each_channel() {
         assert_eq!([jobs.status("b"), jobs.status("c")], [expected; 2]);
     }
     assert_eq!(jobs.sent(), ["a failed", "c late"]);
+
+    jobs.succeed_for(1, &["a"]);
+    assert!(jobs.sent().iter().any(|sent| sent == "c resolved"));
 }
 
 #[test]
 fn idle_upstream_job_blocks_all_jobs_after_it() {
-    let changes: [fn(&mut Jobs); 3] = [
+    let changes: [fn(&mut Jobs); 2] = [
         |jobs| jobs.set_paused("a", true),
-        |jobs| jobs.apply(on_demand("a")),
         |jobs| {
             jobs.cluster.execute(Command::StopJob { tenant: "default".into(), job: "a".into() });
         },
@@ -323,19 +325,24 @@ fn idle_upstream_job_blocks_all_jobs_after_it() {
 
         jobs.succeed_for(3, &["other"]);
         assert_eq!(jobs.sent(), ["b late"]);
+
+        jobs.set_paused("a", false);
+        assert_eq!([jobs.status("b"), jobs.status("c")], ["healthy"; 2]);
+        assert_eq!(jobs.sent(), ["b late", "b resolved"]);
     }
 }
 
 #[test]
-fn draft_has_no_health_but_blocks_the_applied_jobs_after_it() {
+fn draft_has_no_health_but_stalls_the_applied_jobs_after_it() {
     let mut jobs = Jobs::new([]);
     jobs.cluster.run(scheduled("a", 1, Overlap::Skip));
     jobs.cluster.run(dependent("tried", &["a"], JoinPolicy::SameRun));
     jobs.apply(dependent("applied", &["a"], JoinPolicy::SameRun));
-    assert_eq!([jobs.status("tried"), jobs.status("applied")], ["healthy", "blocked"]);
+    assert_eq!([jobs.status("tried"), jobs.status("applied")], ["healthy", "stalled"]);
 
     jobs.apply(scheduled("a", 1, Overlap::Skip));
     assert_eq!(jobs.status("applied"), "healthy");
+    assert_eq!(jobs.sent(), ["applied late", "applied resolved"]);
 }
 
 #[test]
@@ -347,4 +354,45 @@ fn schedule_that_has_ended_is_shown_but_not_reported() {
     jobs.succeed_for(5, &["a", "b"]);
     assert_eq!([jobs.status("a"), jobs.status("b")], ["ended"; 2]);
     assert_eq!(jobs.sent(), NOTHING);
+}
+
+#[test]
+fn removed_schedule_stalls_the_next_job_at_once() {
+    let mut jobs = Jobs::new([scheduled("a", 1, Overlap::Skip), dependent("b", &["a"], JoinPolicy::SameRun)]);
+    jobs.succeed_for(1, &["a", "b"]);
+
+    jobs.apply(on_demand("a"));
+    assert_eq!(jobs.status("b"), "stalled");
+
+    jobs.apply(scheduled("a", 1, Overlap::Skip));
+    assert_eq!(jobs.sent(), ["b late", "b resolved"]);
+}
+
+#[test]
+fn join_on_a_task_stalls_only_if_the_schedules_diverge() {
+    for (interval, expected) in [(MINUTE, None), (61_000, Some(Stall::Unjoined))] {
+        let mut jobs = Jobs::new([
+            JobSpec { schedule: every(Millis(interval), Overlap::Skip), ..on_demand("a") },
+            scheduled("b", 2, Overlap::Skip),
+            JobSpec { after: Some(UpstreamJobs::from_entries(["a.t", "b"])), ..on_demand("report") },
+        ]);
+        jobs.succeed_for(12, &["a", "b", "report"]);
+        assert_eq!(jobs.cluster.state.job_stall(jobs.handle("report")), expected);
+    }
+}
+
+#[test]
+fn job_that_follows_any_result_is_blocked_by_a_hung_run_but_not_by_failures() {
+    let after = UpstreamJobs { on: UpstreamResult::Ended, ..UpstreamJobs::from_entries(["a"]) };
+    let mut jobs =
+        Jobs::new([scheduled("a", 1, Overlap::Skip), JobSpec { after: Some(after), ..on_demand("b") }]);
+    for _ in 0..4 {
+        jobs.minutes(1);
+        jobs.finish("a", &EndReason::FailedExit(1));
+        jobs.finish("b", &EndReason::Succeeded);
+    }
+    assert_eq!(jobs.status("b"), "healthy");
+
+    jobs.minutes(5);
+    assert_eq!(jobs.status("b"), "blocked");
 }
