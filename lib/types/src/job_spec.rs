@@ -43,7 +43,6 @@ pub use builtin::{
 };
 pub use control::{
     Approval, ApprovalTimeout, AwaitedRun, CALLED_BY_PATH, CONTROL_ARRAY_MAX, ChildJob, Control,
-    JOINED_BY_PATH,
 };
 pub use data::{
     BACK_MAX, DATA_ITEMS_MAX, Data, EVENTS_PARAM, Events, Input, Output, POLLER_SUFFIXES, Queue, Uri,
@@ -109,6 +108,27 @@ pub enum JobKind {
 }
 
 canonical!(enum JobKind { 1: Job, 2: Service });
+
+/// The parts of a spec that decide when the job and its downstream jobs start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobTriggers {
+    pub name: String,
+    pub schedule: Option<Schedule>,
+    pub after: Option<UpstreamJobs>,
+    /// See [`JobSpec::is_only_run_on_demand`].
+    pub on_demand: bool,
+}
+
+impl From<&JobSpec> for JobTriggers {
+    fn from(spec: &JobSpec) -> JobTriggers {
+        JobTriggers {
+            name: spec.name.clone(),
+            schedule: spec.schedule.clone(),
+            after: spec.after.clone(),
+            on_demand: spec.is_only_run_on_demand(),
+        }
+    }
+}
 
 /// The definition of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]

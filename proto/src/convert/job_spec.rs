@@ -15,15 +15,19 @@ mod tenancy;
 use berth_types::encoding::{level, stored};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    DEFAULT_REQUESTS, Deadline, JobKind, JobSpec, Metadata, SPEC_BYTES_MAX, link_groups,
+    DEFAULT_REQUESTS, Deadline, JobKind, JobSpec, JobTriggers, Metadata, SPEC_BYTES_MAX, link_groups,
 };
 use berth_types::time::Millis;
+use prost::Message as _;
 
 use super::field::{convert_each, narrow};
 use super::{Error, ErrorKind, ProtoEnum, notify};
 use crate::v1;
 
 pub use schedule::{from_proto as schedule_from_proto, to_proto as schedule_to_proto};
+
+/// Maximum size of the triggers that are sent along with a spec, which is enough for thousands of jobs.
+const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// Checks that a spec fits in a Raft log entry, which is limited to 1 MiB.
 ///
@@ -142,6 +146,41 @@ pub fn to_proto(spec: &JobSpec) -> v1::JobSpec {
             .map(|deadline| v1::Deadline { after_ms: deadline.after.0, cancel: deadline.cancel }),
         upload: spec.upload.clone().unwrap_or_default(),
     }
+}
+
+/// Converts and checks the triggers of jobs that a client applies together.
+///
+/// # Errors
+/// Returns the first error, with its field path.
+pub fn batch_from_client(batch: Vec<v1::JobTriggers>) -> Result<Vec<JobTriggers>, Error> {
+    convert_each(batch, "batch", triggers_from_client)
+}
+
+fn triggers_from_client(job: v1::JobTriggers) -> Result<JobTriggers, Error> {
+    let schedule =
+        job.schedule.map(schedule::from_proto).transpose().map_err(|error| error.in_field("schedule"))?;
+    let after = job.after.map(after::from_proto).transpose().map_err(|error| error.in_field("after"))?;
+
+    let triggers = JobTriggers { name: job.name, schedule, after, on_demand: job.on_demand };
+    triggers.validate()?;
+    Ok(triggers)
+}
+
+/// Converts the triggers of as many jobs as fit in a request.
+pub fn batch_to_proto(batch: &[JobTriggers]) -> Vec<v1::JobTriggers> {
+    let jobs = batch.iter().map(|job| v1::JobTriggers {
+        name: job.name.clone(),
+        schedule: job.schedule.as_ref().map(schedule_to_proto),
+        after: job.after.as_ref().map(after::to_proto),
+        on_demand: job.on_demand,
+    });
+
+    let mut bytes = 0;
+    let fitting = jobs.take_while(|job| {
+        bytes += job.encoded_len();
+        bytes <= BATCH_BYTES_MAX
+    });
+    fitting.collect()
 }
 
 fn parse_template(text: &str, field: &str) -> Result<Template, Error> {

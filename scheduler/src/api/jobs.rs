@@ -113,7 +113,8 @@ impl Jobs for Api {
                 return Ok(Response::new(v1::ValidateReply { violations, changes: false, as_of_index }));
             }
         };
-        let (mut violations, changes) = admission::violations(&view.state, &spec);
+        let batch = job_spec::batch_from_client(request.batch).map_err(malformed)?;
+        let (mut violations, changes) = admission::violations(&view.state, &spec, &batch);
         let resolved_data = facts::resolve(&view.state, admitted.server.vault.as_deref(), &spec)?;
         if violations.iter().all(|found| found.severity() != v1::Severity::Error) {
             violations.extend(admission::data::violations(&view.state, &spec, resolved_data));

@@ -18,7 +18,7 @@ use berth_state::quota::Quota;
 use berth_types::code::Code;
 use berth_types::id::TenantHandle;
 use berth_types::job_spec::CALLED_BY_PATH;
-use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec, Permission, ProgramSpec};
+use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec, JobTriggers, Permission, ProgramSpec};
 use berth_types::resources::MEMORY;
 
 use crate::clock;
@@ -26,8 +26,13 @@ use crate::clock;
 /// The hint for a task whose executor no current node provides.
 const WAIT_HINT: &str = "the task will wait until a suitable node joins";
 
-/// Returns all errors and warnings for the spec, and whether submitting it would change anything.
-pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>, bool) {
+/// Returns all errors and warnings for the spec, and whether submitting it would change anything. `batch` has
+/// the jobs that are applied together with it.
+pub(crate) fn violations(
+    state: &State,
+    spec: &JobSpec,
+    batch: &[JobTriggers],
+) -> (Vec<FieldViolation>, bool) {
     let Some(tenant) = state.tenant_named(&spec.tenant) else {
         let message = format!("tenant `{}` does not exist or is not visible to you", spec.tenant);
         let help = "ask an operator to add the tenant with `berth tenant apply`";
@@ -38,7 +43,7 @@ pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>,
     violations.extend(misfits.iter().map(never_fits));
     violations.extend(unknown_names(state, spec));
     violations.extend(schedule::lint(state, tenant, spec, clock::now().wall));
-    violations.extend(upstream::warnings(state, tenant, spec, clock::now().wall));
+    violations.extend(upstream::warnings(state, tenant, spec, batch, clock::now().wall));
     if let Some((index, message)) = find_after_error(state, tenant, spec) {
         let path = format!("after.jobs[{index}]");
         violations.push(violation(path, Code::Cycle, message, "", Severity::Error));

@@ -11,8 +11,6 @@ pub const CONTROL_ARRAY_MAX: u32 = 10_000;
 
 /// The start of the path of a violation that is about a job which calls the spec's job. That job's name follows.
 pub const CALLED_BY_PATH: &str = "called_by.";
-/// Like [`CALLED_BY_PATH`], for a downstream job whose upstream schedules would have no time in common.
-pub const JOINED_BY_PATH: &str = "schedule.joined_by.";
 
 /// The workload of a control task.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -23,9 +23,9 @@ use super::template::{Template, Variable};
 use super::upload::parse_name;
 use super::{
     AFTER_MAX, CHANNELS_MAX, Data, Events, FULL_NAME_MAX, ForEachTenant, GROUP_DEPTH_MAX, JobSpec,
-    JoinPolicy, Metadata, NotificationTrigger, Notify, PARAM_BYTES_MAX, PARAMS_MAX, PATTERN_BYTES_MAX,
-    PATTERNS_MAX, Param, ParamKind, Pattern, Permits, SEMAPHORES_MAX, Schedule, TASKS_MAX, TaskSpec, Tenancy,
-    UpstreamJobs, UpstreamResult, is_full_name,
+    JobTriggers, JoinPolicy, Metadata, NotificationTrigger, Notify, PARAM_BYTES_MAX, PARAMS_MAX,
+    PATTERN_BYTES_MAX, PATTERNS_MAX, Param, ParamKind, Pattern, Permits, SEMAPHORES_MAX, Schedule, TASKS_MAX,
+    TaskSpec, Tenancy, UpstreamJobs, UpstreamResult, is_full_name,
 };
 use crate::name::{NAME_MAX, NameKind};
 use crate::time::Millis;
@@ -204,6 +204,16 @@ fn check_written_outputs(job: &JobSpec, task: &TaskSpec) -> Checked {
     let are_valid =
         written.is_sorted_by(|a, b| a < b) && written.iter().all(|at| usize::from(*at) < declared);
     ensure("outputs", are_valid, "must be positions in the job's outputs, in ascending order")
+}
+
+impl JobTriggers {
+    /// Checks the limits that make the schedule safe to evaluate.
+    ///
+    /// # Errors
+    /// Returns the first rule that is broken.
+    pub fn validate(&self) -> Checked {
+        self.schedule.iter().try_for_each(check_schedule)
+    }
 }
 
 fn check_schedule(Schedule { when, overlap: _, catch_up, jitter, count }: &Schedule) -> Checked {

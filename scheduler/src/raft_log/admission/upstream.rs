@@ -1,13 +1,13 @@
 //! Warnings about job dependencies (`after`) that are valid but probably unintended.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_calendar::{CompiledSchedule, SearchBudget};
 use berth_proto::v1::{FieldViolation, Severity};
 use berth_state::State;
 use berth_types::code::Code;
 use berth_types::id::{JobHandle, TenantHandle};
-use berth_types::job_spec::{JOINED_BY_PATH, JobSpec, UpstreamJobs};
+use berth_types::job_spec::{JobSpec, JobTriggers, Schedule, UpstreamJobs, UpstreamResult};
 use berth_types::time::{Millis, Timestamp};
 
 use super::violation;
@@ -17,18 +17,38 @@ const ITERATIONS_MAX: usize = 1_000;
 /// Maximum number of jobs that one search visits.
 const VISITED_MAX: usize = 200;
 
-/// Warns if the job, or one that depends on it, would never start once the spec is applied.
+/// Warns if the job, or one that depends on it, would never start once the spec and its batch are applied.
 pub(super) fn warnings(
     state: &State,
     tenant: TenantHandle,
     spec: &JobSpec,
+    batch: &[JobTriggers],
     now: Timestamp,
 ) -> Vec<FieldViolation> {
-    let mut graph = Graph { state, tenant, changed: spec, now, budget: SearchBudget::default() };
+    // The batch takes precedence, because a client leaves the upstream jobs that do not exist yet out of the spec.
+    let from_spec = JobTriggers::from(spec);
+    let mut changed: BTreeMap<&str, &JobTriggers> =
+        batch.iter().map(|job| (job.name.as_str(), job)).collect();
+    let spec: &JobTriggers = changed.get(spec.name.as_str()).copied().unwrap_or(&from_spec);
+    changed.insert(spec.name.as_str(), spec);
+
+    let mut graph = Graph { state, tenant, changed, now, budget: SearchBudget::default() };
     let mut warnings = Vec::new();
     let mut warn = |path: &str, message: String, help: &str| {
         warnings.push(violation(path.into(), Code::ScheduleRange, message, help, Severity::Warning));
     };
+
+    if let Some(after) = &spec.after {
+        if let Some(draft) = after.jobs.iter().find(|name| graph.stays_draft(name)) {
+            let message = format!("upstream job `{draft}` has inactive triggers, so it starts no runs");
+            warn("after", message, "activate them with `berth job apply`");
+        }
+        if let Some(manual) = graph.find_manual_member(after) {
+            let message =
+                format!("upstream job `{manual}` has no trigger, so this job waits until someone runs it");
+            warn("after", message, "give that job a trigger, or remove it from `after`");
+        }
+    }
 
     if let Some(conflict) = graph.find_conflict(&spec.name) {
         let help = "set `join: latest` to start this job whenever all upstream jobs have succeeded since its \
@@ -46,9 +66,14 @@ pub(super) fn warnings(
     let path = if spec.schedule.is_some() { "schedule" } else { "name" };
     let loses_schedule = old.schedule.is_some() && spec.schedule.is_none();
     for downstream in state.triggered_by(job).map(|downstream| state.job(downstream)) {
+        let Some(triggers) = graph.triggers(&downstream.name) else { continue };
+        if !triggers.after.is_some_and(|after| after.jobs.contains(&spec.name)) {
+            continue;
+        }
+
         // A downstream job with a schedule has `join: window`, which reads this job's scheduled times.
-        let needs_schedule = state.spec(downstream.spec).schedule.is_some();
-        if spec.is_only_run_on_demand() || (loses_schedule && needs_schedule) {
+        let needs_schedule = triggers.schedule.is_some();
+        if spec.on_demand || (loses_schedule && needs_schedule) {
             let message = format!(
                 "job `{}` runs after this job, and would no longer start automatically",
                 downstream.name
@@ -59,13 +84,14 @@ pub(super) fn warnings(
 
     for downstream in descendants(state, job) {
         let name = &state.job(downstream).name;
+        // A job in the batch gets a warning of its own.
+        if graph.changed.contains_key(name.as_str()) {
+            continue;
+        }
+
         if let Some(conflict) = graph.find_conflict(name) {
             let help = format!("unless the other schedules change as well, set `join: latest` in `{name}`");
-            warn(
-                &format!("{JOINED_BY_PATH}{name}"),
-                format!("{conflict}, so job `{name}` would never start"),
-                &help,
-            );
+            warn(path, format!("{conflict}, so job `{name}` would never start"), &help);
         }
     }
     warnings
@@ -87,25 +113,55 @@ fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> {
 struct Graph<'a> {
     state: &'a State,
     tenant: TenantHandle,
-    changed: &'a JobSpec,
+    changed: BTreeMap<&'a str, &'a JobTriggers>,
     now: Timestamp,
     budget: SearchBudget,
 }
 
+/// The triggers of a job in a [`Graph`], whether it is registered or about to change.
+struct Triggers<'a> {
+    schedule: Option<&'a Schedule>,
+    after: Option<&'a UpstreamJobs>,
+    on_demand: bool,
+}
+
 impl<'a> Graph<'a> {
-    fn spec(&self, name: &str) -> Option<&'a JobSpec> {
-        if name == self.changed.name {
-            return Some(self.changed);
+    fn triggers(&self, name: &str) -> Option<Triggers<'a>> {
+        if let Some(job) = self.changed.get(name).copied() {
+            return Some(Triggers {
+                schedule: job.schedule.as_ref(),
+                after: job.after.as_ref(),
+                on_demand: job.on_demand,
+            });
         }
 
         let state = self.state;
         let spec: &JobSpec = state.spec(state.job(state.job_named(self.tenant, name)?).spec);
-        Some(spec)
+        Some(Triggers {
+            schedule: spec.schedule.as_ref(),
+            after: spec.after.as_ref(),
+            on_demand: spec.is_only_run_on_demand(),
+        })
+    }
+
+    fn stays_draft(&self, name: &str) -> bool {
+        let job = self.state.job_named(self.tenant, name);
+        !self.changed.contains_key(name) && job.is_some_and(|job| self.state.has_inactive_triggers(job))
+    }
+
+    /// Finds a job without a trigger that is joined with one that has a trigger.
+    fn find_manual_member(&self, after: &'a UpstreamJobs) -> Option<&'a String> {
+        let is_manual = |name: &str| self.triggers(name).map(|job| job.on_demand);
+        let has_automatic_member = after.jobs.iter().any(|name| is_manual(name) == Some(false));
+        if after.on != UpstreamResult::Succeeded || !has_automatic_member {
+            return None;
+        }
+        after.jobs.iter().find(|name| is_manual(name) == Some(true))
     }
 
     /// Returns the upstream jobs that must all succeed for the same logical date.
     fn join(&self, name: &str) -> Option<&'a UpstreamJobs> {
-        self.spec(name)?.after.as_ref().filter(|after| after.joins_by_date())
+        self.triggers(name)?.after.filter(|after| after.joins_by_date())
     }
 
     /// Returns a message if the schedules from which a join gets its logical dates have no time in common.
@@ -123,7 +179,7 @@ impl<'a> Graph<'a> {
                 continue;
             }
 
-            if let Some(schedule) = &self.spec(name)?.schedule {
+            if let Some(schedule) = self.triggers(name)?.schedule {
                 let owner = self.state.schedule_owner(self.tenant, name, &schedule.when);
                 plans.push(self.budget.compile(&schedule.when, owner)?);
                 sources.push(name);
@@ -176,6 +232,34 @@ mod tests {
     }
 
     #[test]
+    fn batch_is_judged_as_a_whole() {
+        let at_two = "schedule: { cron: '0 2 * * *' }";
+        let mut cluster = Cluster::new();
+        for (name, trigger) in [("a", AT_THREE), ("b", AT_THREE), ("join", "after: [a, b]")] {
+            cluster.execute(submit(job(name, trigger), None));
+        }
+        cluster.run(job("draft", AT_THREE));
+        let tenant = cluster.state.tenant_named("default").unwrap();
+
+        for (jobs, expected) in [
+            ([("a", at_two), ("b", at_two)], [0, 0]),
+            ([("a", at_two), ("b", AT_THREE)], [1, 0]),
+            ([("a", at_two), ("join", "after: [a, b]")], [0, 1]),
+            ([("a", ""), ("join", "after: [b]")], [0, 0]),
+            ([("new", at_two), ("join", "after: [a, new]")], [0, 1]),
+            ([("new", ""), ("join", "after: [a, new]")], [0, 1]),
+            ([("new", ""), ("join", "after: [new]")], [0, 0]),
+            ([("new", ""), ("join", "after: [draft]")], [0, 1]),
+            ([("draft", AT_THREE), ("join", "after: [draft]")], [0, 0]),
+        ] {
+            let specs = jobs.map(|(name, trigger)| job(name, trigger));
+            let batch = specs.each_ref().map(JobTriggers::from);
+            let counts = specs.map(|spec| warnings(&cluster.state, tenant, &spec, &batch, cluster.now).len());
+            assert_eq!(counts, expected, "{jobs:?}");
+        }
+    }
+
+    #[test]
     fn change_rechecks_the_jobs_that_depend_on_it() {
         let mut cluster = Cluster::new();
         for (name, trigger) in [
@@ -195,7 +279,7 @@ mod tests {
             ("orders", "schedule: { cron: '0 * * * *' }", 0),
             ("orders", "after: [users]", 0),
         ] {
-            let found = warnings(&cluster.state, tenant, &job(name, trigger), cluster.now);
+            let found = warnings(&cluster.state, tenant, &job(name, trigger), &[], cluster.now);
             assert_eq!(found.len(), count, "{name} with {trigger}: {found:?}");
             assert!(found.iter().all(|warning| warning.message.contains("job `report`")), "{found:?}");
         }

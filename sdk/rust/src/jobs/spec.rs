@@ -5,7 +5,7 @@ use std::path::Path;
 use berth_proto::convert;
 use berth_proto::v1::ValidateRequest;
 use berth_proto::v1::jobs_client::JobsClient;
-use berth_types::job_spec::JobSpec;
+use berth_types::job_spec::{JobSpec, JobTriggers};
 
 use crate::client::{Client, call};
 use crate::error::{Error, Violation};
@@ -85,8 +85,21 @@ pub fn too_large(spec: &JobSpec) -> Option<Violation> {
 impl Client {
     /// Validates a spec as [`Client::submit`] would, without changing anything.
     pub async fn validate(&self, spec: &JobSpec) -> Result<Validation, Error> {
-        let request =
-            ValidateRequest { spec: Some(convert::job_spec::to_proto(spec)), stale_ok: self.stale_ok() };
+        self.validate_in_batch(spec, &[]).await
+    }
+
+    /// Like [`Client::validate`], but the warnings about dependencies assume that the jobs in `batch`, which belong to
+    /// the same tenant, have been applied. Only the first 256 KiB of triggers are considered.
+    pub async fn validate_in_batch(
+        &self,
+        spec: &JobSpec,
+        batch: &[JobTriggers],
+    ) -> Result<Validation, Error> {
+        let request = ValidateRequest {
+            spec: Some(convert::job_spec::to_proto(spec)),
+            stale_ok: self.stale_ok(),
+            batch: convert::job_spec::batch_to_proto(batch),
+        };
         let reply = self.read(call!(JobsClient::validate, request)).await?;
         let violations = reply.violations.into_iter().map(Violation::from).collect();
         Ok(Validation { violations, changes: reply.changes })

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use berth_client::{Client, Error, IdempotencyKey, Submit, Submitted, Validation};
-use berth_types::job_spec::JOINED_BY_PATH;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
@@ -14,7 +13,6 @@ use serde_json::{Value, json};
 use super::checkout::Checkout;
 use super::files::SpecFiles;
 use super::prune::{self, Orphan};
-use super::specs::{self, JobNames, drop_batch_violations};
 use super::{registered_spec, versions};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -65,10 +63,9 @@ impl Apply {
         let takeovers =
             Box::pin(compare_sources(session, &client, &checkouts, &mut specs, &mut validations)).await?;
         let has_changes = !orphans.is_empty() || validations.iter().any(|validation| validation.changes);
-        let batch = specs::names(&specs);
         let mut jobs = Vec::new();
         let mut names = Vec::new();
-        for (spec, validation) in specs.into_iter().zip(&mut validations) {
+        for (spec, validation) in specs.into_iter().zip(&validations) {
             let name = format!("{}/{}", spec.parsed.job.tenant, spec.parsed.job.name);
             let starts_update = spec.parsed.job.service.is_some() && validation.changes && !self.plan;
             let result = if self.plan {
@@ -78,7 +75,6 @@ impl Apply {
                     (text, json)
                 })
             } else {
-                Box::pin(recheck_joins(&client, &spec, validation, &batch)).await;
                 Box::pin(apply(session, &client, spec, validation, &checkouts, self.key)).await
             };
             let (text, json) = result.map_err(|failure| match names.as_slice() {
@@ -191,22 +187,6 @@ async fn compare_sources(
         }
     }
     Ok(takeovers)
-}
-
-/// Updates the warnings about joins just before a spec is applied. Upstream schedules that move together disagree until
-/// all of them are applied, so a join in the same batch is checked only when its own turn comes.
-async fn recheck_joins(client: &Client, spec: &Spec, validation: &mut Validation, batch: &JobNames) {
-    let job = &spec.parsed.job;
-    let is_join = job.after.as_ref().is_some_and(|after| after.jobs.len() > 1);
-
-    // If the servers cannot be reached, the submission that follows reports it.
-    if is_join
-        && batch.len() > 1
-        && let Ok(current) = client.validate(job).await
-    {
-        validation.violations = current.violations;
-    }
-    drop_batch_violations(validation, JOINED_BY_PATH, job, batch);
 }
 
 /// Registers a job. Returns the output as text and as JSON.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::{Client, Error, JobSpec, Submit, Submitted, Validation};
 use berth_spec::{Diagnostic, Parsed};
-use berth_types::job_spec::{CALLED_BY_PATH, UpstreamJobs};
+use berth_types::job_spec::{CALLED_BY_PATH, JobTriggers, UpstreamJobs};
 use serde_json::Value;
 
 use crate::commands::jobs::job::largest_node;
@@ -17,11 +17,15 @@ use crate::spec_file::{self, Pinner, Spec};
 impl Spec {
     /// Validates the spec against the cluster. Upstream jobs in the same `batch` do not have to be registered
     /// yet.
-    pub(crate) async fn check(&self, client: &Client, batch: &JobNames) -> Result<Validation, Error> {
-        let validation = client.validate(&self.parsed.job).await?;
+    pub(crate) async fn check(&self, client: &Client, batch: &BatchTriggers) -> Result<Validation, Error> {
+        let triggers = batch.in_tenant(&self.parsed.job.tenant);
+        let validation = client.validate_in_batch(&self.parsed.job, triggers).await?;
         let missing_upstream = validation.violations.iter().any(|found| found.path.starts_with("after.jobs"));
         match without_batch_dependencies(&self.parsed.job, batch).filter(|_| missing_upstream) {
-            Some(spec) => Ok(Validation { changes: validation.changes, ..client.validate(&spec).await? }),
+            Some(spec) => Ok(Validation {
+                changes: validation.changes,
+                ..client.validate_in_batch(&spec, triggers).await?
+            }),
             None => Ok(validation),
         }
     }
@@ -57,6 +61,28 @@ impl Spec {
     }
 }
 
+/// The triggers of the jobs that are applied together, by tenant.
+#[derive(Debug, Default)]
+pub(crate) struct BatchTriggers(BTreeMap<String, Vec<JobTriggers>>);
+
+impl BatchTriggers {
+    pub(super) fn of(specs: &[Spec]) -> BatchTriggers {
+        let mut batch = BatchTriggers::default();
+        for job in specs.iter().map(|spec| &spec.parsed.job) {
+            batch.0.entry(job.tenant.clone()).or_default().push(JobTriggers::from(job));
+        }
+        batch
+    }
+
+    fn in_tenant(&self, tenant: &str) -> &[JobTriggers] {
+        self.0.get(tenant).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    fn contains(&self, tenant: &str, name: &str) -> bool {
+        self.in_tenant(tenant).iter().any(|job| job.name == name)
+    }
+}
+
 /// A set of (tenant, job name) pairs.
 pub(crate) type JobNames = BTreeSet<(String, String)>;
 
@@ -65,9 +91,9 @@ pub(crate) fn names(specs: &[Spec]) -> JobNames {
 }
 
 /// The spec without its dependencies on jobs in `batch`, or `None` if it has no such dependency.
-fn without_batch_dependencies(spec: &JobSpec, batch: &JobNames) -> Option<JobSpec> {
+fn without_batch_dependencies(spec: &JobSpec, batch: &BatchTriggers) -> Option<JobSpec> {
     let after = spec.after.as_ref()?;
-    let in_batch = |job: &String| batch.contains(&(spec.tenant.clone(), job.clone()));
+    let in_batch = |job: &String| batch.contains(&spec.tenant, job);
     let jobs: Vec<String> = after.jobs.iter().filter(|job| !in_batch(job)).cloned().collect();
     if jobs.len() == after.jobs.len() {
         return None;
@@ -80,17 +106,12 @@ fn without_batch_dependencies(spec: &JobSpec, batch: &JobNames) -> Option<JobSpe
     })
 }
 
-/// Removes the violations whose path is `prefix` and the name of a job in `batch`. Returns true if there were any.
-pub(super) fn drop_batch_violations(
-    validation: &mut Validation,
-    prefix: &str,
-    spec: &JobSpec,
-    batch: &JobNames,
-) -> bool {
+/// Removes the violations about callers that are in `batch`. Returns true if there were any.
+fn drop_batch_callers(validation: &mut Validation, spec: &JobSpec, batch: &BatchTriggers) -> bool {
     let before = validation.violations.len();
     validation.violations.retain(|violation| {
-        let job = violation.path.strip_prefix(prefix);
-        !job.is_some_and(|job| batch.contains(&(spec.tenant.clone(), job.to_owned())))
+        let job = violation.path.strip_prefix(CALLED_BY_PATH);
+        !job.is_some_and(|job| batch.contains(&spec.tenant, job))
     });
     validation.violations.len() < before
 }
@@ -146,15 +167,14 @@ impl Batch {
         let total = self.count();
         let Batch { specs, mut failures, .. } = self.pinned(client).await;
         largest_node::annotate(session, &mut failures).await;
-        let batch = names(&specs);
+        let batch = BatchTriggers::of(&specs);
         let mut results = Vec::new();
         // These jobs can change only after the jobs that run them as children have.
         let mut last = Vec::new();
         for spec in specs {
             let mut checked = spec.check(client, &batch).await;
-            let waits = checked
-                .as_mut()
-                .is_ok_and(|found| drop_batch_violations(found, CALLED_BY_PATH, &spec.parsed.job, &batch));
+            let waits =
+                checked.as_mut().is_ok_and(|found| drop_batch_callers(found, &spec.parsed.job, &batch));
             match checked {
                 Ok(validation) if validation.violations.iter().all(|violation| violation.warning) => {
                     if waits { &mut last } else { &mut results }.push((spec, validation));
@@ -249,7 +269,7 @@ mod tests {
         let specs = specs.unwrap();
         let names: Vec<&str> = specs.iter().map(|spec| spec.parsed.job.name.as_str()).collect();
         assert_eq!(names, ["b", "c", "a"]);
-        let batch = super::names(&specs);
+        let batch = BatchTriggers::of(&specs);
         assert_eq!(without_batch_dependencies(&specs[0].parsed.job, &batch), None);
         let rest = without_batch_dependencies(&specs[1].parsed.job, &batch).unwrap();
         assert_eq!(rest.after.unwrap().jobs, ["other"]);

@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::files::SpecFiles;
-use super::specs::{self, Batch, JobNames};
+use super::specs::{Batch, BatchTriggers};
 use crate::commands::jobs::job::largest_node;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -45,7 +45,7 @@ impl Validate {
             validator = Validator::Cluster(session.client_with_timeout(TIMEOUT)?);
             largest_node::annotate(session, &mut failures).await;
         }
-        let batch = specs::names(&specs);
+        let batch = BatchTriggers::of(&specs);
         let mut pinner = Pinner::default();
         let mut valid = Vec::new();
         for spec in specs {
@@ -71,7 +71,7 @@ impl Validator {
         &mut self,
         session: &Session,
         mut spec: Spec,
-        batch: &JobNames,
+        batch: &BatchTriggers,
         pinner: &mut Pinner,
     ) -> Result<Value, Failure> {
         if let Validator::Cluster(client) = self {
@@ -119,7 +119,7 @@ impl Validator {
         &mut self,
         session: &Session,
         spec: &Spec,
-        batch: &JobNames,
+        batch: &BatchTriggers,
     ) -> Option<Validation> {
         let Validator::Cluster(client) = self else { return None };
         match spec.check(client, batch).await {

@@ -101,7 +101,7 @@ async fn expensive_validations_do_not_stall_other_tenants() {
     let mut flood = JoinSet::new();
     for _ in 0..100 {
         let mut viewer = viewer.clone();
-        let request = v1::ValidateRequest { spec: Some(spec.clone()), stale_ok: true };
+        let request = v1::ValidateRequest { spec: Some(spec.clone()), stale_ok: true, batch: Vec::new() };
         flood.spawn(async move { while viewer.validate(request.clone()).await.is_ok() {} });
     }
     let work = async {
