@@ -94,7 +94,7 @@ pub use berth_tls::{Credentials, HostKey, Identity};
 /// The name of a blob, for [`Client::read_blob`].
 pub use berth_types::blob::Digest;
 /// A job spec, for [`Submit::spec`].
-pub use berth_types::job_spec::JobSpec;
+pub use berth_types::job_spec::{JobSpec, JobTriggers};
 /// Roles for access control.
 pub use berth_types::model::{ParseRoleError, Role};
 /// Reasons why a run or task finished or is waiting.

@@ -207,12 +207,14 @@ fn check_written_outputs(job: &JobSpec, task: &TaskSpec) -> Checked {
 }
 
 impl JobTriggers {
-    /// Checks the limits that make the schedule safe to evaluate.
+    /// Checks the rules that these fields have in a spec.
     ///
     /// # Errors
     /// Returns the first rule that is broken.
-    pub fn validate(&self) -> Checked {
-        self.schedule.iter().try_for_each(check_schedule)
+    pub fn validate(&self) -> Result<(), Violation> {
+        valid_name("name", &self.name, NameKind::Object)?;
+        self.schedule.iter().try_for_each(check_schedule)?;
+        self.after.iter().try_for_each(check_upstream_jobs)
     }
 }
 
