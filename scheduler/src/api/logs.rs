@@ -59,7 +59,7 @@ impl Logs for Api {
             // The node's copy is not read, because the secrets to mask in it are no longer known.
             let catalog = task_logs.segment_source.catalog();
             let stored = StoredLog::of_compacted(&run, run.find_attempt(&catalog, &request)?);
-            let chunks = stored.read(catalog, request, "", UnavailableReason::Compacted).await?;
+            let chunks = stored.read(&catalog, &request, "", UnavailableReason::Compacted)?;
             return Ok(Response::new(Box::pin(chunks.take_until(admitted.revoked()))));
         }
 
@@ -78,7 +78,7 @@ impl Logs for Api {
         let node = location.node.clone().unwrap_or_default();
         let chunks = match read_from_node(hub, location, &request, mask).await {
             Ok(chunks) => stored.fill_gaps(task_logs.segment_source.clone(), chunks, request.times),
-            Err(reason) => stored.read(task_logs.segment_source.catalog(), request, &node, reason).await?,
+            Err(reason) => stored.read(&task_logs.segment_source.catalog(), &request, &node, reason)?,
         };
         Ok(Response::new(Box::pin(chunks.take_until(admitted.revoked()))))
     }

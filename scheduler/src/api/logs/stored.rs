@@ -1,7 +1,5 @@
 //! Reads a log from the server's store when its node cannot serve it. Secrets were masked when it was stored.
 
-use std::io;
-
 use berth_logstore::catalog::Catalog;
 use berth_logstore::chunk::{Kind, Source};
 use berth_logstore::stream::Stream;
@@ -93,10 +91,10 @@ impl StoredLog {
         }
     }
 
-    pub(super) async fn read(
-        self,
-        catalog: Catalog,
-        request: v1::ReadLogsRequest,
+    pub(super) fn read(
+        &self,
+        catalog: &Catalog,
+        request: &v1::ReadLogsRequest,
         node: &str,
         reason: UnavailableReason,
     ) -> Result<ReplyStream<v1::LogChunk>, Status> {
@@ -107,9 +105,7 @@ impl StoredLog {
             UnavailableReason::Compacted => "the run was compacted".to_owned(),
         };
         let may_grow = !self.is_finished || (reason == UnavailableReason::Disconnected && self.is_node_ready);
-        spawn_blocking(move || self.open(&catalog, &request, &message, may_grow))
-            .await
-            .map_err(io::Error::from)?
+        self.open(catalog, request, &message, may_grow)
     }
 
     /// Fills the gaps in a node's log from the store. Nodes retain only the start and the end of a long log.
