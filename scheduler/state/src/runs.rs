@@ -60,11 +60,12 @@ pub(crate) use self::job::control::{
     delete_job, end_pause, pause_job, purge_deleted_job, remove_job, resolve_job,
 };
 pub(crate) use self::job::{continue_stopping, disable_job, register_and_start, stop_job, submit};
-pub(crate) use self::outcomes::join::{Joined, join_by_date};
+pub(crate) use self::outcomes::join::{Joined, join_by_date, latest_join_key};
 pub(crate) use self::outcomes::record::{record_skip, record_skipped_outcome};
 pub(crate) use self::outcomes::{
-    DateStatus, Timezone, are_tasks_done, date_sources, deciding_step, descendants, has_task_succeeded,
-    is_ad_hoc, is_variant, outcome_for, required_tasks, status_of, timezone_of,
+    DateStatus, Timezone, ancestors, are_tasks_done, date_sources, deciding_step, descendants,
+    has_task_succeeded, is_ad_hoc, is_dated_variant, is_variant, outcome_for, params_key, required_tasks,
+    status_of, timezone_of,
 };
 pub(crate) use self::records::{
     assume_succeeded, clear_alerts, discard_attempt, forget_crashes, mark_outdated, mark_released,

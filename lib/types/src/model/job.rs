@@ -200,7 +200,7 @@ pub struct Outcome {
     /// depended on when the run finished. It outlasts the run's steps.
     pub succeeded_tasks: Option<Arc<Vec<String>>>,
     /// The run's values that a downstream job inherits once its other upstream jobs have succeeded, which can be after
-    /// the run is compacted.
+    /// the run is compacted. A failure has all values, so that it can be repeated.
     pub params: Option<Arc<Values>>,
     /// Whether an upstream job has replaced the run's input since.
     pub stale: bool,
@@ -209,6 +209,8 @@ pub struct Outcome {
     pub params_key: ParamsKey,
     /// Whether the date is only the time at which a run was requested. See [`crate::model::Run::ad_hoc`].
     pub ad_hoc: bool,
+    /// Whether the run counts only for its own parameters, and never for its date as a whole.
+    pub variant: bool,
 }
 
 canonical!(Outcome {
@@ -220,7 +222,8 @@ canonical!(Outcome {
     6: stale,
     7: no_downstream,
     20: params_key,
-    21: ad_hoc
+    21: ad_hoc,
+    22: variant
 });
 
 /// The fingerprint of those parameter values of a run that differ from the defaults of its job version.
@@ -260,6 +263,7 @@ impl Outcome {
             no_downstream: false,
             params_key: ParamsKey::DEFAULTS,
             ad_hoc: false,
+            variant: false,
         }
     }
 }

@@ -73,7 +73,8 @@ pub(super) fn resolve(
     let starts_itself = spec.schedule.is_some() || spec.after.is_some();
     if starts_itself && ParamsKey::of(spec, Some(&submit.params)) != ParamsKey::DEFAULTS {
         let note = "a run with other parameters than the defaults does not count as the job's run for its logical \
-            date: it does not satisfy backfills or downstream jobs, and does not change the job's health";
+            date: it does not satisfy backfills or change the job's health, and starts only the downstream jobs that \
+            declare those parameters";
         notes.push(note.to_owned());
     }
     Ok((time, notes))

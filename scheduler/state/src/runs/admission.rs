@@ -202,8 +202,10 @@ fn unmet_dates<'a>(
     required_dates(state, run, after, position).iter().filter_map(move |&date| {
         let Some(upstream) = upstream else { return Some((date, DateStatus::Missing)) };
         let input = input_of(state, run, upstream, date, &mut 0);
-        // Only the latest run of a date can have written the data that is there now.
-        let is_provided = if input == state.tables.outcomes().get(&(upstream, date)) {
+        // The state of the data describes the date as a whole, and cannot make up for a failure with other values.
+        let follows_data =
+            input.is_none_or(|input| input.succeeded || input.params_key == ParamsKey::DEFAULTS);
+        let is_provided = if follows_data && input == state.tables.outcomes().get(&(upstream, date)) {
             provides(state, upstream, date, after)
         } else {
             input.is_some_and(|outcome| has_succeeded(state, outcome, after.tasks_of(&after.jobs[position])))

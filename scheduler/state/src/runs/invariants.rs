@@ -172,7 +172,7 @@ fn drafts_start_only_on_request(state: &State) -> Check {
     for (handle, job) in state.tables.jobs().iter().filter(|(_, job)| job.draft) {
         let is_inactive = job.cursor.is_none()
             && state.event_queue(handle).is_none()
-            && state.tables.joins().get(&handle).is_none();
+            && state.tables.joins().iter().all(|(&(owner, _), _)| owner != handle);
         ensure("the triggers of a draft are inactive", is_inactive, || format!("{job:?}"))?;
     }
     Ok(())

@@ -1,8 +1,8 @@
 //! Queries over the outcome of each logical date of a job, and over dependencies between jobs.
 //!
 //! A run of any cause updates the outcome of its logical date, so "has this date succeeded?" has one answer for
-//! schedules, backfills and downstream jobs. A date has one outcome for each [`ParamsKey`], and the latest of them
-//! answers for readers that name no parameters.
+//! schedules, backfills and downstream jobs. A date has one outcome for each [`ParamsKey`], and one of them answers for readers
+//! that name no parameters: that of the defaults if they have run, and otherwise the worst.
 
 pub(super) mod join;
 pub(super) mod record;
@@ -11,10 +11,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunId};
-use berth_types::job_spec::{JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult};
+use berth_types::job_spec::{EVENTS_PARAM, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult, Values};
 use berth_types::model::{Job, Outcome, OutcomeKind, ParamsKey, Run, RunCause, RunState, StepState, Window};
 use berth_types::time::Timestamp;
 
+use self::join::{inherit, values_of};
 use super::admission::provides;
 use crate::{State, hooks, store};
 
@@ -69,20 +70,29 @@ impl State {
             JoinPolicy::Latest => false,
         };
         let history = self.tables.outcomes().range((upstream, Timestamp(0))..=(upstream, Timestamp::MAX));
-        let (date, run) = history.rev().take(RECENT_DATES_MAX).find_map(|(&(_, date), outcome)| {
-            let DateStatus::Failed(run) = status_of(self, Some(outcome)) else { return None };
-            let holds = !outcome.ad_hoc && is_held(date) && !provides(self, upstream, date, after);
-            holds.then_some((date, run))
-        })?;
+        let (date, run, outcome) =
+            history.rev().take(RECENT_DATES_MAX).find_map(|(&(_, date), outcome)| {
+                let DateStatus::Failed(run) = status_of(self, Some(outcome)) else { return None };
+                let mut values = Values::new();
+                inherit(self, job, values_of(self, upstream, outcome), &mut values);
+                let key = ParamsKey::of(self.spec(self.job(job).spec), Some(&values));
+
+                // A skip is recorded only for a date as a whole, so a run with other values hides it.
+                let lacks_run = after.joins_by_date()
+                    && key != ParamsKey::DEFAULTS
+                    && outcome_for(self, job, date, key).is_none();
+                let holds = lacks_run || (is_held(date) && !provides(self, upstream, date, after));
+                (holds && !outcome.ad_hoc).then_some((date, run, outcome))
+            })?;
 
         let name = &self.job(job).name;
         let failed = &self.job(upstream).name;
-        let date = date.rfc3339();
         let remedy = if self.run_with_id(run).is_some() {
             format!("berth run retry {run}")
         } else {
-            format!("berth job run {failed} --as-of {date}")
+            run_command(failed, date, values_of(self, upstream, outcome))
         };
+        let date = date.rfc3339();
         Some(format!("job {name} needs the run of {failed} for {date}, which has failed; run `{remedy}`"))
     }
 
@@ -127,6 +137,15 @@ impl State {
     }
 }
 
+/// Returns the shell command that runs a job for a date with these values.
+pub(super) fn run_command(job: &str, date: Timestamp, values: Option<&Values>) -> String {
+    let mut words = vec![format!("berth job run {job} --as-of {}", date.rfc3339())];
+    for (name, value) in values.into_iter().flatten().filter(|(name, _)| name.as_str() != EVENTS_PARAM) {
+        words.push(format!("-p {name}='{}'", value.replace('\'', r"'\''")));
+    }
+    words.join(" ")
+}
+
 pub(crate) fn status_of(state: &State, outcome: Option<&Outcome>) -> DateStatus {
     let Some(outcome) = outcome else { return DateStatus::Missing };
     let OutcomeKind::Run(id) = outcome.kind else { return DateStatus::Missing };
@@ -147,15 +166,11 @@ pub(crate) fn outcome_for(
     date: Timestamp,
     key: ParamsKey,
 ) -> Option<&Outcome> {
-    let latest = state.tables.outcomes().get(&(job, date))?;
-    if latest.params_key == key {
-        Some(latest)
-    } else {
-        state.tables.other_outcomes().get(&((job, date), key))
-    }
+    let main = state.tables.outcomes().get(&(job, date)).filter(|main| main.params_key == key);
+    main.or_else(|| state.tables.other_outcomes().get(&((job, date), key)))
 }
 
-pub(super) fn params_key(state: &State, run: &Run) -> ParamsKey {
+pub(crate) fn params_key(state: &State, run: &Run) -> ParamsKey {
     // The list of events is the run's input, and not a choice of what it does.
     if run.params.is_none() || matches!(run.cause, RunCause::TriggerEvents { .. }) {
         return ParamsKey::DEFAULTS;
@@ -173,10 +188,35 @@ pub(crate) fn is_ad_hoc(state: &State, run: &Run) -> bool {
 /// Returns true if the run was given other parameters than the job's automatic runs get. It may do different
 /// work, such as that of a single customer, so its result says nothing about its logical date.
 pub(crate) fn is_variant(state: &State, run: &Run) -> bool {
+    if params_key(state, run) == ParamsKey::DEFAULTS {
+        return false;
+    }
+
+    // Inherited values are the ordinary case after a job that has parameters and runs only on request.
+    if matches!(run.cause, RunCause::After(_)) {
+        return ancestors(state, run.job)
+            .map(|job| state.spec(state.job(job).spec))
+            .all(|spec| spec.schedule.is_some() || spec.after.is_some() || spec.params.is_empty());
+    }
+
     let spec = state.spec(run.spec);
     // The children of one parent share a logical date.
     let shares_date = spec.schedule.is_some() || spec.after.is_some() || run.cause.parent().is_some();
-    run.cause.is_explicit() && shares_date && params_key(state, run) != ParamsKey::DEFAULTS
+    run.cause.is_explicit() && shares_date
+}
+
+/// Computes [`Outcome::variant`].
+pub(crate) fn is_dated_variant(state: &State, run: &Run) -> bool {
+    if run.ad_hoc || !is_variant(state, run) {
+        return false;
+    }
+
+    // A run that stood for its date still does after a retry with a version that has other defaults, and so does a
+    // run that repeats it.
+    let main = state.tables.outcomes().get(&(run.job, run.logical_date));
+    let repeated = outcome_for(state, run.job, run.logical_date, params_key(state, run));
+    main.is_none_or(|main| main.kind != OutcomeKind::Run(run.id))
+        && repeated.is_none_or(|outcome| outcome.variant)
 }
 
 /// Returns true if a date has succeeded, or if its data is fresh because a run for another date produced it.
@@ -288,7 +328,7 @@ pub(crate) fn date_sources(state: &State, job: JobHandle) -> Vec<JobHandle> {
 }
 
 /// Visits a job and its upstream jobs depth first, without going beyond those that have a schedule.
-fn ancestors(state: &State, job: JobHandle) -> impl Iterator<Item = JobHandle> {
+pub(crate) fn ancestors(state: &State, job: JobHandle) -> impl Iterator<Item = JobHandle> {
     let mut visited = BTreeSet::new();
     let mut stack = vec![job];
     let ancestors = std::iter::from_fn(move || {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use berth_types::id::{AttemptHandle, JobHandle, RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::job_spec::NotificationTrigger;
 use berth_types::model::{
-    FailureStreak, Job, Mark, MissStreak, OutcomeKind, RunState, StepState, TargetWindow, TaskState, Timer,
+    FailureStreak, Job, Mark, MissStreak, ParamsKey, RunState, StepState, TargetWindow, TaskState, Timer,
     WorkItem,
 };
 use berth_types::reason::EndReason;
@@ -14,6 +14,7 @@ use berth_types::time::Timestamp;
 use super::control::lifecycle::end_control_task;
 use super::history::ATTEMPT_BYTES;
 use super::images::discard_attempt_image;
+use super::outcomes::record::record_stale;
 use super::retention::delete_attempt;
 use super::run::spend_on_steps;
 use super::run::step::{close_step, unblock_downstream};
@@ -146,17 +147,16 @@ pub(crate) fn mark_service_ready(cx: &mut Change<'_>, handle: StepHandle) {
 
 /// Marks a run as outdated because an upstream job has replaced its input, unless all of its work is still ahead. If
 /// `retries` is set, the run is retried once it has finished.
-pub(crate) fn mark_outdated(cx: &mut Change<'_>, job: JobHandle, date: Timestamp, id: RunId, retries: bool) {
+pub(crate) fn mark_outdated(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    date: Timestamp,
+    key: ParamsKey,
+    id: RunId,
+    retries: bool,
+) {
     // The outcome outlasts the run's record. That of an unfinished run is updated when the run finishes.
-    if cx
-        .state
-        .tables
-        .outcomes()
-        .get(&(job, date))
-        .is_some_and(|outcome| outcome.succeeded && outcome.kind == OutcomeKind::Run(id))
-    {
-        tables::outcomes::update(cx.state, &(job, date), |outcome| outcome.stale = true);
-    }
+    record_stale(cx, job, date, key, id);
     let Some(run) = cx.state.run_with_id(id) else { return };
     spend_on_steps(cx, run);
     let mut steps = cx.state.run(run).step_handles().map(|step| cx.state.step(step));

@@ -43,8 +43,11 @@ tables! {
     7: outcomes: ColdTable<(JobHandle, Timestamp), Outcome> {
         charge memory = |&(job, _), outcome, state| Some((state.job(job).tenant, outcome.memory()));
     },
-    /// The outcomes of a date for other parameters than those of its entry in `outcomes`, which is the latest.
+    /// The outcomes of a date for other parameters than those of its entry in `outcomes`, which stands for the date.
     180: other_outcomes: ColdTable<((JobHandle, Timestamp), ParamsKey), Outcome> {
+        /// Those that keep their date from being done, by whether they have succeeded and are only stale.
+        index pub(crate) unsettled_outcomes: OrdSet<((JobHandle, Timestamp), bool, ParamsKey)> =
+            |&(date, key), outcome| is_unsettled(outcome).then_some((date, outcome.succeeded, key));
         charge memory = |&((job, _), _), outcome, state| Some((state.job(job).tenant, outcome.memory()));
     },
     /// Runs that have not been compacted.
@@ -203,6 +206,10 @@ tables! {
         /// reduces copy-on-write overhead.
         pub on_node: OrdMap<NodeHandle, Arc<NodeAllocation>>,
     }
+}
+
+fn is_unsettled(outcome: &Outcome) -> bool {
+    !outcome.variant && (!outcome.succeeded || outcome.stale)
 }
 
 fn is_unfinished(run: &Run) -> bool {

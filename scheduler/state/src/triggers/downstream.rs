@@ -9,8 +9,8 @@ use berth_types::encoding::hash;
 use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
 use berth_types::job_spec::{JoinPolicy, UpstreamJobs, UpstreamResult, Values};
 use berth_types::model::{
-    DownstreamRequest, Outcome, OutcomeKind, ParamsKey, RootCause, Run, RunCause, RunState, RunWait, Step,
-    WorkItem,
+    DownstreamRequest, LatestJoin, Outcome, OutcomeKind, ParamsKey, RootCause, Run, RunCause, RunState,
+    RunWait, Step, WorkItem,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
@@ -20,6 +20,9 @@ use crate::runs::{DateStatus, Joined, RunRequest, Timezone, run_id};
 use crate::store::Change;
 use crate::{State, hooks, runs, store};
 
+/// Maximum number of sets of values, besides the defaults, for which a job with `join: latest` keeps unused successes.
+const OPEN_JOINS_MAX: usize = 1_000;
+
 /// Propagates a run's result to the downstream jobs of its job.
 pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason: &EndReason) {
     let run = cx.state.run(handle);
@@ -27,6 +30,7 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
     let logical_date = run.logical_date;
     let no_downstream = run.no_downstream;
     let ad_hoc = runs::is_ad_hoc(cx.state, run);
+    let is_variant = runs::is_dated_variant(cx.state, run);
     wake_downstream(cx, job, logical_date..=logical_date);
     if no_downstream {
         return;
@@ -45,6 +49,8 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
                 join_same_date(cx, downstream, after, handle);
             }
             _ if matches!(reason, EndReason::Skipped(_)) => {}
+            // A variant must not skip its date as a whole.
+            (UpstreamResult::Succeeded, _) if is_variant && !(reason.is_success() && tasks.is_empty()) => {}
             // The success of tasks was passed on at once, unless the dependency was added since.
             (_, JoinPolicy::SameRun) if !tasks.is_empty() => {
                 if !runs::are_tasks_done(cx.state, job, logical_date, tasks) {
@@ -99,16 +105,16 @@ fn pass_success(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstr
     let date = run.logical_date;
     match after.join {
         // The result of a variant says nothing about its date.
-        JoinPolicy::Window if !run.ad_hoc && runs::is_variant(cx.state, run) => {}
+        JoinPolicy::Window if runs::is_dated_variant(cx.state, run) => {}
         JoinPolicy::SameRun => {
-            for used in join_same_date(cx, job, after, upstream) {
-                runs::mark_outdated(cx, job, date, used, retries);
+            for (key, used) in join_same_date(cx, job, after, upstream) {
+                runs::mark_outdated(cx, job, date, key, used, retries);
             }
         }
         JoinPolicy::Latest => join_latest(cx, job, after, upstream),
         JoinPolicy::Window => {
             if let Some((date, used)) = run_of_interval(cx, job, date) {
-                runs::mark_outdated(cx, job, date, used, retries);
+                runs::mark_outdated(cx, job, date, ParamsKey::DEFAULTS, used, retries);
             }
         }
     }
@@ -146,10 +152,32 @@ pub(crate) fn revoke_unused_successes(
         }
     };
     for downstream in state.downstream_of(run.job).filter(is_undone).collect::<Vec<_>>() {
-        let after = cx.state.spec(cx.state.job(downstream).spec).after.as_ref();
-        let bit = after.map_or(0, |after| bit_of(cx, after, handle));
-        tables::joins::update(cx.state, &downstream, |join| join.succeeded &= !bit);
+        let spec = Arc::clone(cx.state.spec(cx.state.job(downstream).spec));
+        let Some(after) = spec.after.as_ref().filter(|after| after.join == JoinPolicy::Latest) else {
+            continue;
+        };
+        let Some(key) = join_key(cx, downstream, after, handle) else { continue };
+        let bit = bit_of(cx, after, handle);
+        tables::joins::update(cx.state, &(downstream, key), |join| join.succeeded &= !bit);
     }
+}
+
+/// Returns the values for which the success of `upstream` counts in a job with `join: latest`. Returns `None` for a
+/// variant whose values the other jobs cannot match.
+fn join_key(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    after: &UpstreamJobs,
+    upstream: RunHandle,
+) -> Option<ParamsKey> {
+    let given = cx.state.run(upstream).params.as_ref().map_or(0, |values| values.len());
+    cx.spend_on_reads(given * after.jobs.len());
+
+    let run = cx.state.run(upstream);
+    let key = runs::latest_join_key(cx.state, job, after, run);
+    // Such a run uses up no other success, and settles no date.
+    let is_isolated = run.ad_hoc && after.jobs.len() == 1;
+    (is_isolated || key == runs::params_key(cx.state, run) || !runs::is_variant(cx.state, run)).then_some(key)
 }
 
 /// Returns the bit that stands for a run's job in a bitmask of upstream jobs.
@@ -185,20 +213,15 @@ fn join_same_date(
     job: JobHandle,
     after: &UpstreamJobs,
     upstream: RunHandle,
-) -> Vec<RunId> {
+) -> Vec<(ParamsKey, RunId)> {
     let run = cx.state.run(upstream);
-    // The result of a variant says nothing about its date.
-    if !run.ad_hoc && runs::is_variant(cx.state, run) {
-        return Vec::new();
-    }
-
     let mut reads = 0;
     let joins = runs::join_by_date(cx.state, job, after, run, &mut reads);
     cx.spend_on_reads(reads);
     let request = request_after(cx.state, job, upstream);
     let date = request.logical_date;
     let Some(joins) = joins else {
-        // This replaces the date's latest outcome, so that the job's history shows that runs are lacking.
+        // This replaces the date's outcome, so that the job's history shows that runs are lacking.
         let outcome =
             Outcome { ad_hoc: request.ad_hoc, ..Outcome::new(OutcomeKind::Skipped(SkipReason::Full)) };
         runs::record_skipped_outcome(cx, job, date, outcome);
@@ -208,10 +231,11 @@ fn join_same_date(
     let mut existing = Vec::new();
     for Joined { values, partners, is_ready } in joins {
         let id = joined_run_id(cx.state, job, date, &values);
-        if let Some(used) = run_for_date(cx.state, job, date, &values) {
-            existing.push(used);
+        let key = ParamsKey::of(cx.state.spec(cx.state.job(job).spec), Some(&values));
+        if let Some(used) = run_for_date(cx.state, job, date, key) {
+            existing.push((key, used));
         } else if cx.state.has_run(id) {
-            existing.push(id);
+            existing.push((key, id));
         } else if is_ready {
             // The time zone must not depend on which upstream job finished last.
             let inherits_timezone = after.jobs.len() == 1;
@@ -221,10 +245,11 @@ fn join_same_date(
     existing
 }
 
-/// Records the success of `upstream`, and requests a run of `job` once each upstream job has an unused one.
-/// The run gets the newest of their logical dates.
+/// Records the success of `upstream`, and requests a run of `job` once each upstream job has an unused one for the
+/// same values. The run gets the newest of their logical dates.
 fn join_latest(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstream: RunHandle) {
-    let mut join = tables::joins::remove(cx.state, &job).unwrap_or_default();
+    let Some(key) = join_key(cx, job, after, upstream) else { return };
+    let mut join = tables::joins::remove(cx.state, &(job, key)).unwrap_or_default();
     let run = cx.state.run(upstream);
     if join.succeeded == 0 || run.logical_date >= join.logical_date {
         (join.logical_date, join.timezone) = (run.logical_date, run.timezone.clone());
@@ -232,13 +257,30 @@ fn join_latest(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstre
     }
     join.succeeded |= bit_of(cx, after, upstream);
     if (join.succeeded.count_ones() as usize) < after.jobs.len() {
-        tables::joins::insert(cx.state, job, join);
+        tables::joins::insert(cx.state, (job, key), join);
+        if key != ParamsKey::DEFAULTS {
+            limit_open_joins(cx, job);
+        }
         return;
     }
     let logical_date = join.logical_date;
     let timezone = join.timezone;
     let request = request_after(cx.state, job, upstream);
     request_downstream(cx, DownstreamRequest { logical_date, timezone, ad_hoc: join.ad_hoc, ..request });
+}
+
+/// Drops the oldest join for other values than the defaults if a job has too many, and records its date as skipped.
+fn limit_open_joins(cx: &mut Change<'_>, job: JobHandle) {
+    let open = cx.state.tables.joins().range((job, ParamsKey(1))..=(job, ParamsKey::MAX));
+    let open = Vec::from_iter(open.map(|(key, join)| (join.logical_date, join.ad_hoc, *key)));
+    cx.spend_on_reads(open.len());
+    if open.len() <= OPEN_JOINS_MAX && store::has_memory(cx.state, cx.state.job(job).tenant) {
+        return;
+    }
+
+    let Some((date, ad_hoc, key)) = open.into_iter().min() else { return };
+    tables::joins::remove(cx.state, &key);
+    skip_downstream(cx, job, date, ad_hoc, SkipReason::Full);
 }
 
 fn request_downstream(cx: &mut Change<'_>, request: DownstreamRequest) {
@@ -277,8 +319,7 @@ pub(crate) fn create_downstream_run(cx: &mut Change<'_>, request: &DownstreamReq
 }
 
 /// Returns the run of a job for a date and these values, whatever started it, if it has succeeded or may still succeed.
-fn run_for_date(state: &State, job: JobHandle, date: Timestamp, values: &Values) -> Option<RunId> {
-    let key = ParamsKey::of(state.spec(state.job(job).spec), Some(values));
+fn run_for_date(state: &State, job: JobHandle, date: Timestamp, key: ParamsKey) -> Option<RunId> {
     let outcome = runs::outcome_for(state, job, date, key)?;
     let OutcomeKind::Run(id) = outcome.kind else { return None };
     matches!(runs::status_of(state, Some(outcome)), DateStatus::Succeeded | DateStatus::Unfinished(_))
@@ -347,25 +388,40 @@ pub(crate) fn remap_join(
     old: Option<&UpstreamJobs>,
     new: Option<&UpstreamJobs>,
 ) {
-    let Some(mut join) = tables::joins::remove(cx.state, &job) else { return };
+    let joins = take_joins(cx, job);
     let (Some(old), Some(new)) = (old, new) else { return };
+    if new.join != JoinPolicy::Latest {
+        return;
+    }
 
-    let succeeded = std::mem::take(&mut join.succeeded);
+    let mut moves = Vec::new();
     for (position, name) in new.jobs.iter().enumerate() {
         let Some(before) = old.jobs.iter().position(|other| other == name) else { continue };
-        if succeeded & (1 << before) != 0
-            && BTreeSet::from_iter(old.tasks_of(name)) == BTreeSet::from_iter(new.tasks_of(name))
-        {
-            join.succeeded |= 1 << position;
+        if BTreeSet::from_iter(old.tasks_of(name)) == BTreeSet::from_iter(new.tasks_of(name)) {
+            moves.push((before, position));
         }
     }
 
-    if new.join == JoinPolicy::Latest && join.succeeded != 0 {
-        tables::joins::insert(cx.state, job, join);
+    for (key, join) in joins {
+        let kept = moves.iter().filter(|(before, _)| join.succeeded & (1u64 << *before) != 0);
+        let succeeded: u64 = kept.map(|(_, position)| 1u64 << *position).sum();
+        if succeeded != 0 {
+            tables::joins::insert(cx.state, (job, key), LatestJoin { succeeded, ..join });
+        }
     }
+}
+
+fn take_joins(cx: &mut Change<'_>, job: JobHandle) -> Vec<(ParamsKey, LatestJoin)> {
+    let joins = cx.state.tables.joins().range((job, ParamsKey::DEFAULTS)..=(job, ParamsKey::MAX));
+    let joins = Vec::from_iter(joins.map(|(&(_, key), join)| (key, join.clone())));
+    cx.spend_saturating(joins.len());
+    for (key, _) in &joins {
+        tables::joins::remove(cx.state, &(job, *key));
+    }
+    joins
 }
 
 /// Forgets which upstream runs a deleted job has seen.
 pub(crate) fn forget_join(cx: &mut Change<'_>, job: JobHandle) {
-    tables::joins::remove(cx.state, &job);
+    take_joins(cx, job);
 }

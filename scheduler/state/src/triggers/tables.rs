@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use berth_types::encoding::canonical::Digested;
 use berth_types::id::{JobHandle, TenantHandle};
-use berth_types::model::{Batch, EventQueue, LatestJoin, TriggerEvent};
+use berth_types::model::{Batch, EventQueue, LatestJoin, ParamsKey, TriggerEvent};
 use berth_types::time::business::BusinessCalendar;
 use imbl::OrdSet;
 
@@ -13,7 +13,11 @@ use crate::store::{ColdTable, Memory, checkpoint_memory, tables};
 tables! {
     owner: triggers;
 
-    19: joins: ColdTable<JobHandle, LatestJoin>,
+    /// The unused successes of each job with `join: latest`. The job's own charge covers those for its defaults.
+    19: joins: ColdTable<(JobHandle, ParamsKey), LatestJoin> {
+        charge memory = |&(job, key), join, state|
+            (key != ParamsKey::DEFAULTS).then(|| (state.job(job).tenant, join.memory()));
+    },
     /// Backfills and repairs, by ID.
     40: batches: ColdTable<u64, Batch>,
     130: event_queues: ColdTable<(TenantHandle, JobHandle), EventQueue>,

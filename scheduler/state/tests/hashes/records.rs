@@ -302,6 +302,7 @@ fn an_outcome() -> Outcome {
         no_downstream: false,
         params_key: ParamsKey(5),
         ad_hoc: true,
+        variant: true,
     }
 }
 

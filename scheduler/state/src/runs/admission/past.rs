@@ -1,20 +1,26 @@
 //! `depends_on_past`: a run waits for the previous logical date in its job's schedule and history (`docs/adr/0106`).
 
 use berth_types::id::JobHandle;
-use berth_types::model::{OutcomeKind, ParamsKey, RootCause, Run, RunCause, RunState};
+use berth_types::model::{Outcome, OutcomeKind, ParamsKey, RootCause, Run, RunCause, RunState};
 use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
 
 use super::Hold;
 use crate::State;
+use crate::runs::outcomes::join::values_of;
 use crate::runs::outcomes::{
-    DateStatus, date_sources, is_ad_hoc, is_variant, outcome_for, params_key, status_of,
+    DateStatus, date_sources, is_ad_hoc, is_variant, outcome_for, params_key, run_command, status_of,
 };
 use crate::runs::run::params::value_reads;
 
 /// Returns true for a run that an upstream job has triggered. Each set of inherited parameters has its own sequence of dates.
 fn has_own_sequence(run: &Run) -> bool {
     matches!(run.cause, RunCause::After(_))
+}
+
+/// Returns the parameters whose earlier outcomes a run follows, or `None` if it follows each date as a whole.
+fn sequence_of(state: &State, run: &Run) -> Option<ParamsKey> {
+    (has_own_sequence(run) && !is_variant(state, run)).then(|| params_key(state, run))
 }
 
 pub(crate) fn depends_on_past(state: &State, job: JobHandle) -> bool {
@@ -79,11 +85,13 @@ fn unmet_past_date(state: &State, run: &Run, reads: &mut usize) -> Option<Timest
     let evicted = state.job(job).evicted_until.filter(|evicted| *evicted < logical_date);
     let history = state.tables.outcomes().range((job, evicted.unwrap_or_default())..(job, logical_date));
     let key = params_key(state, run);
+    let sequence = sequence_of(state, run);
     let previous = history
         .rev()
         .inspect(|_| *reads += 1)
         .filter(|(_, outcome)| !outcome.ad_hoc && was_meant_to_run(state, job, outcome.kind))
-        .find_map(|((_, date), _)| Some((*date, status_in_sequence(state, run, key, *date)?)));
+        .find_map(|((_, date), _)| Some((*date, outcome_in_sequence(state, job, sequence, *date)?)))
+        .map(|(date, outcome)| (date, status_of(state, Some(outcome))));
     let since = match previous {
         Some((date, DateStatus::Succeeded)) => date,
         Some((date, _)) => return Some(date),
@@ -103,15 +111,18 @@ fn unmet_past_date(state: &State, run: &Run, reads: &mut usize) -> Option<Timest
         .find(|date| dates.contains(date))
 }
 
-/// Returns the status of an earlier date for a run's own parameters, or `None` if it has run only with others.
-fn status_in_sequence(state: &State, run: &Run, key: ParamsKey, date: Timestamp) -> Option<DateStatus> {
-    let latest = state.tables.outcomes().get(&(run.job, date));
-    let has_run = latest.is_some_and(|outcome| matches!(outcome.kind, OutcomeKind::Run(_)));
-    if !has_run || !has_own_sequence(run) {
-        return Some(status_of(state, latest));
+/// Returns the outcome of an earlier date in a sequence, or `None` if it has run only with other parameters.
+fn outcome_in_sequence(
+    state: &State,
+    job: JobHandle,
+    sequence: Option<ParamsKey>,
+    date: Timestamp,
+) -> Option<&Outcome> {
+    let main = state.tables.outcomes().get(&(job, date))?;
+    match (sequence, main.kind) {
+        (Some(key), OutcomeKind::Run(_)) => outcome_for(state, job, date, key),
+        (None, _) | (_, OutcomeKind::Skipped(_)) => Some(main),
     }
-
-    outcome_for(state, run.job, date, key).map(|own| status_of(state, Some(own)))
 }
 
 /// Returns false for a date that was skipped because a user or the job's own policies asked for that.
@@ -125,17 +136,16 @@ fn was_meant_to_run(state: &State, job: JobHandle, outcome: OutcomeKind) -> bool
 }
 
 pub(super) fn describe_past(state: &State, run: &Run, date: Timestamp) -> String {
-    let run_for =
-        |date: Timestamp| format!("berth job run {} --as-of {}", state.job(run.job).name, date.rfc3339());
+    let name = &state.job(run.job).name;
+    let run_for = |date: Timestamp| run_command(name, date, run.params.as_deref());
     if date == run.logical_date {
         return format!(
             "`depends_on_past`: the previous run is no longer in the job's history; check it, then run `{} --force`",
             run_for(date)
         );
     }
-    let remedy = match status_in_sequence(state, run, params_key(state, run), date)
-        .unwrap_or(DateStatus::Missing)
-    {
+    let outcome = outcome_in_sequence(state, run.job, sequence_of(state, run), date);
+    let remedy = match status_of(state, outcome) {
         DateStatus::Unfinished(_) | DateStatus::Succeeded => None,
         DateStatus::Missing
             if state.tables.outcomes().get(&(run.job, date)).is_none()
@@ -144,7 +154,9 @@ pub(super) fn describe_past(state: &State, run: &Run, date: Timestamp) -> String
             return format!("`depends_on_past`: the upstream runs for {} have not finished", date.rfc3339());
         }
         DateStatus::Failed(id) if state.run_with_id(id).is_some() => Some(format!("berth run retry {id}")),
-        DateStatus::Failed(_) | DateStatus::Missing => Some(run_for(date)),
+        DateStatus::Failed(_) | DateStatus::Missing => {
+            Some(run_command(name, date, outcome.and_then(|outcome| values_of(state, run.job, outcome))))
+        }
     };
     let status = remedy.map_or("has not finished".to_owned(), |remedy| {
         format!(

@@ -10,7 +10,8 @@ use berth_types::time::{DayOrTime, Millis, Timestamp};
 
 use crate::hooks::{LimitedCalendar, Timetable};
 use crate::runs::assignment::DateFormatter;
-use crate::runs::outcomes::{DateStatus, date_sources, is_current, window_of};
+use crate::runs::outcomes::join::values_of;
+use crate::runs::outcomes::{DateStatus, date_sources, is_current, run_command, window_of};
 use crate::runs::templates::check_runnable;
 use crate::{State, hooks};
 
@@ -93,7 +94,8 @@ pub(super) fn describe(state: &State, job: JobHandle, date: Timestamp) -> String
     let name = &record.name;
     let time = date.rfc3339();
     let blocker = window_of(state, job, date).and_then(|window| hooks::window_blocker(state, window));
-    let rerun = format!("`berth job run {name} --as-of {time}`");
+    let values = state.tables.outcomes().get(&(job, date)).and_then(|outcome| values_of(state, job, outcome));
+    let rerun = format!("`{}`", run_command(name, date, values));
     let status = match state.date_status(job, date) {
         DateStatus::Succeeded => match blocker {
             Some(blocker) => format!("has succeeded, but {}", blocker.describe(state)),

@@ -5,7 +5,7 @@ use berth_types::job_spec::{EVENTS_PARAM, JobSpec, UpstreamJobs, Values};
 use berth_types::model::{Outcome, OutcomeKind, ParamsKey, Run, RunCause};
 use berth_types::time::Timestamp;
 
-use super::{has_succeeded, is_done, outcome_for, params_key};
+use super::{has_succeeded, is_dated_variant, is_done, outcome_for, params_key};
 use crate::State;
 use crate::runs::run::params::{inheritable, value_reads};
 
@@ -34,6 +34,13 @@ impl<'a> Arguments<'a> {
         // The defaults may have changed since, so values that only spelled them out are ignored.
         let given = if outcome.params_key == ParamsKey::DEFAULTS { None } else { outcome.params.as_deref() };
         Arguments { spec: state.spec(state.job(job).spec), given }
+    }
+
+    /// Returns the key that the run would have if it had been given only these parameters.
+    fn key_of(self, names: &[&String]) -> ParamsKey {
+        let given = names.iter().filter_map(|name| self.given?.get_key_value(*name));
+        let values: Values = given.map(|(name, value)| (name.clone(), value.clone())).collect();
+        ParamsKey::of(self.spec, Some(&values))
     }
 
     /// Returns true if each of these parameters has the same value in both runs, or its default in both.
@@ -80,6 +87,12 @@ pub(crate) fn join_by_date(
     let spec: &JobSpec = state.spec(record.spec);
     let date = trigger.logical_date;
 
+    // A job that lacks one of a variant's parameters would take its partial result for the whole.
+    let inherited = Arguments::of_run(state, trigger).key_of(&shared_params(state, spec, trigger.job));
+    if inherited != params_key(state, trigger) && is_dated_variant(state, trigger) {
+        return Some(Vec::new());
+    }
+
     let mut values = Values::new();
     inherit(state, job, trigger.params.as_deref(), &mut values);
     let joined = Joined { values, partners: Vec::new(), is_ready: true };
@@ -88,10 +101,11 @@ pub(crate) fn join_by_date(
     for name in &after.jobs {
         let Some(upstream) = state.job_named(record.tenant, name) else { return Some(Vec::new()) };
         let tasks = after.tasks_of(name);
-        let latest = state.tables.outcomes().get(&(upstream, date));
+        let main = state.tables.outcomes().get(&(upstream, date));
+        let has_defaults = main.is_none_or(|main| main.params_key == ParamsKey::DEFAULTS);
         let is_ready = |outcome: Option<&Outcome>| {
             outcome.is_some_and(|outcome| has_succeeded(state, outcome, tasks))
-                || (tasks.is_empty() && outcome == latest && is_done(state, upstream, date))
+                || (tasks.is_empty() && has_defaults && outcome == main && is_done(state, upstream, date))
         };
 
         let names = shared_params(state, spec, upstream);
@@ -102,7 +116,7 @@ pub(crate) fn join_by_date(
             } else {
                 outcome_for(state, upstream, date, params_key(state, trigger))
             };
-            if !is_ready(own.or(latest)) {
+            if !is_ready(own.or(main)) {
                 joins.iter_mut().for_each(|join| join.joined.is_ready = false);
                 // Without parameters, the remaining jobs cannot change which run this is.
                 if spec.params.is_empty() {
@@ -146,6 +160,22 @@ pub(crate) fn join_by_date(
     Some(runs)
 }
 
+/// Returns the key under which `join: latest` collects a success: that of its values for the parameters that `job` and
+/// all of its upstream jobs declare.
+pub(crate) fn latest_join_key(state: &State, job: JobHandle, after: &UpstreamJobs, run: &Run) -> ParamsKey {
+    if run.params.is_none() {
+        return ParamsKey::DEFAULTS;
+    }
+
+    let record = state.job(job);
+    let mut names = shared_params(state, state.spec(record.spec), run.job);
+    for upstream in after.jobs.iter().filter_map(|name| state.job_named(record.tenant, name)) {
+        let spec = state.spec(state.job(upstream).spec);
+        names.retain(|name| spec.param(name).is_some());
+    }
+    Arguments::of_run(state, run).key_of(&names)
+}
+
 /// Returns the outcome of an upstream job's date that a waiting run depends on.
 pub(in crate::runs) fn input_of<'a>(
     state: &'a State,
@@ -154,23 +184,25 @@ pub(in crate::runs) fn input_of<'a>(
     date: Timestamp,
     reads: &mut usize,
 ) -> Option<&'a Outcome> {
-    let latest = state.tables.outcomes().get(&(upstream, date))?;
-    let has_defaults = latest.params_key == ParamsKey::DEFAULTS;
+    let main = state.tables.outcomes().get(&(upstream, date));
+    let has_defaults = main.is_some_and(|main| main.params_key == ParamsKey::DEFAULTS);
     if run.params.is_none() && has_defaults {
-        return Some(latest);
+        return main;
     }
 
     let own = Arguments::of_run(state, run);
     let names = shared_params(state, own.spec, upstream);
     if names.is_empty() {
-        return Some(latest);
+        return main;
     }
 
     let wanted = Wanted { names: &names, given: own.given, members: &[own] };
     let matching = matching_outcomes(state, upstream, date, &wanted, reads);
     // A user may run a job with other values on the result of an ordinary upstream run.
-    let accepts_latest = run.params.is_none() || (has_defaults && !matches!(run.cause, RunCause::After(_)));
-    matching.first().copied().or(accepts_latest.then_some(latest))
+    if matching.is_empty() && has_defaults && !matches!(run.cause, RunCause::After(_)) {
+        return main;
+    }
+    matching.first().copied()
 }
 
 /// Adds to `values` those of an upstream run that `job` inherits and has no value for yet.
@@ -210,7 +242,7 @@ struct Wanted<'a> {
     members: &'a [Arguments<'a>],
 }
 
-/// Returns the outcomes of a date that agree with other runs, starting with the latest.
+/// Returns the outcomes of a date that agree with other runs, starting with the one that stands for the date.
 fn matching_outcomes<'a>(
     state: &'a State,
     job: JobHandle,
@@ -221,7 +253,8 @@ fn matching_outcomes<'a>(
     let mut agrees = |outcome: &Outcome| {
         let theirs = Arguments::of_outcome(state, job, outcome);
         *reads += wanted.members.len() * (wanted.names.len() + value_reads(theirs.given));
-        wanted.members.iter().all(|member| member.agrees_with(theirs, wanted.names))
+        let is_partial = outcome.variant && theirs.key_of(wanted.names) != outcome.params_key;
+        !is_partial && wanted.members.iter().all(|member| member.agrees_with(theirs, wanted.names))
     };
 
     // Usually every shared parameter has a value already, which makes a scan unnecessary.
@@ -236,8 +269,8 @@ fn matching_outcomes<'a>(
         }
     }
 
-    let Some(latest) = state.tables.outcomes().get(&(job, date)) else { return Vec::new() };
+    let main = state.tables.outcomes().get(&(job, date));
     let keys = ((job, date), ParamsKey::DEFAULTS)..=((job, date), ParamsKey::MAX);
     let others = state.tables.other_outcomes().range(keys).map(|(_, outcome)| outcome);
-    std::iter::once(latest).chain(others).filter(|outcome| agrees(outcome)).collect()
+    main.into_iter().chain(others).filter(|outcome| agrees(outcome)).collect()
 }

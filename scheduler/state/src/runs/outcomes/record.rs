@@ -1,14 +1,16 @@
 //! Maintains the outcome of each logical date of a job, within a bound per job.
 
-use berth_types::id::{JobHandle, RunHandle};
+use berth_types::id::{JobHandle, RunHandle, RunId};
 use berth_types::model::{Job, Outcome, OutcomeKind, ParamsKey, Run, RunCause, RunState};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
-use super::{DateStatus, is_ad_hoc, is_variant, outcome_for, params_key, status_of, succeeded_tasks};
+use super::{
+    DateStatus, ancestors, is_ad_hoc, is_dated_variant, outcome_for, params_key, status_of, succeeded_tasks,
+};
 use crate::runs::admission::admit::wake_successors;
 use crate::runs::control::lifecycle::wake_date_waiter;
-use crate::runs::run::params::params_for_joins;
+use crate::runs::run::params::{params_for_joins, value_reads};
 use crate::runs::tables;
 use crate::store::Change;
 use crate::{hooks, store};
@@ -16,16 +18,20 @@ use crate::{hooks, store};
 /// Number of outcomes that a job retains even if its tenant has used up its share of memory.
 const OUTCOMES_MIN: usize = 2;
 
-/// Makes a run the outcome of its logical date. An ad hoc date is recorded only if it links runs of several jobs.
+/// Makes a run the outcome of its logical date. An ad hoc date or a variant is recorded only if it links runs of several jobs.
 pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succeeded: bool) {
     let run = cx.state.run(handle);
-    let counts = if run.ad_hoc {
-        matches!(run.cause, RunCause::After(_)) || cx.state.downstream_of(run.job).next().is_some()
-    } else {
-        // A run that stood for its date still does after a retry with a version that has other defaults.
-        !is_variant(cx.state, run) || is_outcome(cx, handle)
-    };
-    if counts {
+    let is_downstream = matches!(run.cause, RunCause::After(_));
+    if is_downstream && run.params.is_some() {
+        // This pays for telling whether the run is a variant.
+        let reads = ancestors(cx.state, run.job).count();
+        cx.spend_on_reads(reads);
+    }
+
+    let run = cx.state.run(handle);
+    let variant = is_dated_variant(cx.state, run);
+    let stands_for_date = !run.ad_hoc && !variant;
+    if stands_for_date || is_downstream || cx.state.downstream_of(run.job).next().is_some() {
         let succeeded_tasks = match run.state {
             RunState::Ended { ref reason, .. } if !matches!(reason, EndReason::Skipped(_)) => {
                 succeeded_tasks(cx.state, run, succeeded)
@@ -38,7 +44,16 @@ pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succee
         let Run { outdated: stale, no_downstream, .. } = *run;
         let key = params_key(cx.state, run);
         let ad_hoc = is_ad_hoc(cx.state, run);
-        let params = if succeeded || succeeded_tasks.is_some() { params_for_joins(cx, handle) } else { None };
+        let has_failed = !succeeded && matches!(run.state, RunState::Ended { .. });
+        let params = if has_failed && !ad_hoc && key != ParamsKey::DEFAULTS {
+            let values = run.params.clone();
+            cx.spend_on_reads(value_reads(values.as_deref()));
+            values
+        } else if succeeded || succeeded_tasks.is_some() {
+            params_for_joins(cx, handle)
+        } else {
+            None
+        };
         let outcome = Outcome {
             succeeded,
             succeeded_tasks,
@@ -47,6 +62,7 @@ pub(in crate::runs) fn record_run(cx: &mut Change<'_>, handle: RunHandle, succee
             no_downstream,
             params_key: key,
             ad_hoc,
+            variant,
             ..Outcome::new(OutcomeKind::Run(id))
         };
         record_outcome(cx, job, logical_date, outcome);
@@ -67,11 +83,25 @@ pub(in crate::runs) fn record_waiting_run(cx: &mut Change<'_>, handle: RunHandle
 pub(in crate::runs) fn is_outcome(cx: &Change<'_>, handle: RunHandle) -> bool {
     let run = cx.state.run(handle);
     let date = (run.job, run.logical_date);
-    let Some(latest) = cx.state.tables.outcomes().get(&date) else { return false };
 
     let is_own = |outcome: &Outcome| outcome.kind == OutcomeKind::Run(run.id);
-    is_own(latest)
+    cx.state.tables.outcomes().get(&date).is_some_and(is_own)
         || cx.state.tables.other_outcomes().get(&(date, params_key(cx.state, run))).is_some_and(is_own)
+}
+
+/// Marks the success of a run as stale, if it is still the outcome of its date and parameters.
+pub(in crate::runs) fn record_stale(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    date: Timestamp,
+    key: ParamsKey,
+    id: RunId,
+) {
+    let Some(outcome) = outcome_for(cx.state, job, date, key) else { return };
+    if outcome.succeeded && outcome.kind == OutcomeKind::Run(id) {
+        let outcome = Outcome { stale: true, ..outcome.clone() };
+        record_outcome(cx, job, date, outcome);
+    }
 }
 
 /// Records that `count` consecutive scheduled times, ending at `logical_date`, were skipped, and skips the
@@ -113,10 +143,27 @@ fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, 
 
     let Outcome { kind, params_key: key, .. } = outcome;
     remove_other_outcome(cx, job, logical_date, key);
+    let has_default_run = || {
+        let main = cx.state.tables.outcomes().get(&(job, logical_date));
+        main.is_some_and(|main| {
+            main.params_key == ParamsKey::DEFAULTS
+                && main.kind != kind
+                && matches!(main.kind, OutcomeKind::Run(_))
+        })
+    };
+    if outcome.variant || (key != ParamsKey::DEFAULTS && has_default_run()) {
+        keep_other_outcome(cx, job, logical_date, outcome);
+        return;
+    }
+
+    let may_hide_others = outcome.succeeded && key != ParamsKey::DEFAULTS;
     if let Some(replaced) = tables::outcomes::insert(cx.state, (job, logical_date), outcome) {
         let is_other_run = replaced.kind != kind && matches!(replaced.kind, OutcomeKind::Run(_));
         if is_other_run && replaced.params_key != key {
             keep_other_outcome(cx, job, logical_date, replaced);
+        }
+        if may_hide_others {
+            promote_worst_outcome(cx, job, logical_date);
         }
         return;
     }
@@ -146,7 +193,21 @@ fn record_outcome(cx: &mut Change<'_>, job: JobHandle, logical_date: Timestamp, 
     }
 }
 
-/// Keeps an outcome that is no longer the latest of its date. If the job has too many, evicts one of its oldest other date.
+/// Lets an outcome that has not succeeded stand for its date, or else one that is stale, if there is any.
+fn promote_worst_outcome(cx: &mut Change<'_>, job: JobHandle, date: Timestamp) {
+    let keys = ((job, date), false, ParamsKey::DEFAULTS)..=((job, date), true, ParamsKey::MAX);
+    let Some(&(_, _, key)) = cx.state.index.unsettled_outcomes().range(keys).next() else { return };
+    let worst =
+        cx.state.tables.other_outcomes().get(&((job, date), key)).expect("the outcome is indexed").clone();
+
+    cx.spend_saturating(1);
+    remove_other_outcome(cx, job, date, key);
+    if let Some(replaced) = tables::outcomes::insert(cx.state, (job, date), worst) {
+        keep_other_outcome(cx, job, date, replaced);
+    }
+}
+
+/// Keeps an outcome that does not stand for its date. If the job has too many, evicts one of its oldest other date.
 fn keep_other_outcome(cx: &mut Change<'_>, job: JobHandle, date: Timestamp, outcome: Outcome) {
     let key = ((job, date), outcome.params_key);
     tables::other_outcomes::insert(cx.state, key, outcome);

@@ -6,7 +6,7 @@ use berth_types::command::RecoveredAttempt;
 use berth_types::encoding::stored::footprint;
 use berth_types::model::{
     AuditRecord, ControlAttempt, ControlSubject, Dataset, DatasetRevision, ImagePins, Interval, Job,
-    JobVersion, Materialization, NodeFacts, Outcome, Secret, Semaphore, SpecRecord, TriggerEvent,
+    JobVersion, LatestJoin, Materialization, NodeFacts, Outcome, Secret, Semaphore, SpecRecord, TriggerEvent,
 };
 use berth_types::time::business::BusinessCalendar;
 
@@ -27,6 +27,12 @@ pub(crate) trait Memory {
 impl Memory for Job {
     fn memory(&self) -> u64 {
         1024 + footprint(&self.past_schedules) + footprint(&self.author) + footprint(&self.source)
+    }
+}
+
+impl Memory for LatestJoin {
+    fn memory(&self) -> u64 {
+        256
     }
 }
 

@@ -16,6 +16,10 @@ impl Jobs {
         let run = self.start_for(job, customer, 1);
         self.end(run, OK);
     }
+
+    fn status(&self, job: &str) -> DateStatus {
+        self.cluster.state.date_status(self.handle(job), Timestamp(MINUTE))
+    }
 }
 
 #[test]
@@ -109,6 +113,60 @@ fn editing_after_keeps_the_successes_of_the_jobs_that_remain() {
             jobs.drain(name);
         }
         assert_eq!(jobs.runs("c").len(), 1, "{edited:?}");
+    }
+}
+
+#[test]
+fn success_for_one_customer_does_not_hide_the_failure_for_another() {
+    for results in [[("x", BAD), ("y", OK)], [("y", OK), ("x", BAD)]] {
+        let mut jobs = Jobs::new([per_customer("a", "", "all"), per_customer("c", "after: [a]", "all")]);
+        for (customer, result) in results {
+            let run = jobs.start_for("a", customer, 1);
+            jobs.end(run, result);
+            jobs.drain("c");
+        }
+        assert!(matches!(jobs.status("a"), DateStatus::Failed(_)));
+
+        jobs.cluster.sleep(Millis(400 * 24 * 60 * MINUTE));
+        jobs.cluster.advance_all();
+        let text = jobs.cluster.state.describe_upstream_failure(jobs.handle("c"), jobs.handle("a")).unwrap();
+        assert!(text.ends_with("-p customer='x'`"), "{text}");
+
+        jobs.succeed_for("a", "x");
+        assert_eq!(jobs.status("a"), DateStatus::Succeeded);
+        jobs.end_next("c", BAD);
+        assert!(matches!(jobs.status("c"), DateStatus::Failed(_)));
+        jobs.succeed_for("c", "x");
+        assert_eq!(jobs.status("c"), DateStatus::Succeeded);
+
+        jobs.succeed_for("a", "y");
+        assert!(!jobs.cluster.state.is_backfilled(jobs.handle("c"), Timestamp(MINUTE), true));
+        jobs.start("c", Some(1), false);
+        assert!(jobs.running("c").is_empty(), "`a` has not run with its defaults");
+    }
+}
+
+#[test]
+fn variants_of_scheduled_jobs_are_joined_without_settling_their_date() {
+    for join in [JoinPolicy::SameRun, JoinPolicy::Latest] {
+        let [a, b] = ["a", "b"].map(|name| per_customer(name, "schedule: { every: 1m }", "all"));
+        let c = after(per_customer("c", "", "all"), &["a", "b"], join);
+        let mut jobs = Jobs::new([a, b, c, after(job("whole"), &["a", "b"], join)]);
+        jobs.succeed_for("a", "x");
+        jobs.succeed_for("b", "y");
+        assert!(jobs.runs("c").is_empty());
+
+        jobs.succeed_for("b", "x");
+        assert_eq!(jobs.customers("c"), ["x"]);
+        jobs.drain("c");
+        assert_eq!(["a", "c", "whole"].map(|name| jobs.status(name)), [DateStatus::Missing; 3]);
+
+        jobs.start("a", Some(1), false);
+        jobs.start("b", Some(1), false);
+        for name in ["a", "b", "c", "whole"] {
+            assert_eq!(jobs.drain(name), [1], "{name}");
+            assert_eq!(jobs.status(name), DateStatus::Succeeded);
+        }
     }
 }
 
