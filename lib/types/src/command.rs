@@ -452,6 +452,8 @@ pub struct Submit {
     pub params: Values,
     /// The run's logical date. `None` means now.
     pub as_of: Option<Timestamp>,
+    /// Whether `as_of` lies outside the job's sequence of dates, as an omitted one always does.
+    pub ad_hoc: bool,
     /// Do not trigger downstream jobs.
     pub no_downstream: bool,
     /// Start the run regardless of the job's concurrency limits and upstream jobs.
@@ -470,6 +472,7 @@ canonical!(Submit {
     6: as_of,
     7: no_downstream,
     8: force,
+    9: ad_hoc,
     20: source,
     21: note,
     40: facts

@@ -269,6 +269,7 @@ async fn submit(
         start: request.start.then_some(key),
         params: request.params.into_iter().collect(),
         as_of: None,
+        ad_hoc: false,
         force: request.force,
         no_downstream: request.no_downstream,
     };
@@ -276,16 +277,16 @@ async fn submit(
     let mut date_notes = Vec::new();
     if !request.as_of.is_empty() {
         let view = admitted.read(false).await?;
-        let (date, notes) =
-            dates::resolve(&view.state, &submit, &request.as_of, admitted.server.log.time().time)?;
-        submit.as_of = Some(date);
-        date_notes = notes;
+        date_notes =
+            dates::resolve(&view.state, &mut submit, &request.as_of, admitted.server.log.time().time)?;
     }
 
     match admitted.write(Some(key), Command::Submit(submit)).await? {
         (index, Reply::Submitted { job, version, changed, run }) => {
             if request.start && request.as_of.is_empty() {
                 date_notes = dates::notes_for_ad_hoc_run(&admitted.server.log.latest().state, job);
+            } else if changed && !request.start {
+                date_notes.extend(dates::note_for_edit(&admitted.server.log.latest().state, job));
             }
             let run = run.map(|run| run.to_string()).unwrap_or_default();
             Ok(Response::new(v1::SubmitReply { version, changed, run, index, date_notes, triggers_inactive }))

@@ -76,7 +76,7 @@ pub(super) fn select(
     }
 
     let range = from..=until.min(state.time());
-    let candidates = dates_in_range(state, job, &timetable, range.clone())?;
+    let candidates = dates_in_range(state, job, &timetable, range)?;
     let mode = request.mode();
     let evicted_until = state.job(job).evicted_until;
     if mode != BackfillMode::All && candidates.first().is_some_and(|first| Some(*first) <= evicted_until) {
@@ -85,21 +85,16 @@ pub(super) fn select(
         return Err(invalid("from", message));
     }
 
-    let finished_days = timetable
-        .days_of_former_triggers(&mut ScheduleCache::default(), &range, format_date)
+    let moved = timetable
+        .former_times(&mut ScheduleCache::default(), &candidates, format_date)
         .map_err(cannot_backfill)?;
-    let has_moved = |date: Timestamp| {
-        let position = finished_days.partition_point(|day| *day.end() < date);
-        finished_days.get(position).is_some_and(|day| day.contains(&date))
-            && state.tables().outcomes().get(&(job, date)).is_none()
-    };
 
     let mut selection = Selection::default();
     for date in candidates {
         match (mode, state.date_status(job, date)) {
             (BackfillMode::All, _) => selection.dates.push(date),
             _ if state.is_backfilled(job, date, request.no_downstream) => {}
-            _ if has_moved(date) => selection.moved += 1,
+            _ if moved.contains_key(&date) => selection.moved += 1,
             (_, DateStatus::Unfinished(_)) => {}
             (_, DateStatus::Missing | DateStatus::Succeeded)
             | (BackfillMode::Failed, DateStatus::Failed(_)) => {

@@ -15,13 +15,13 @@ use tonic::Status;
 use crate::api::lineage::rejection_status;
 use crate::api::{error_status, find_tenant, invalid};
 
-/// Returns the logical date that `text` means for a submission, with notes for the caller.
+/// Gives a submission the logical date that `text` means, and returns notes for the caller.
 pub(super) fn resolve(
     state: &State,
-    submit: &Submit,
+    submit: &mut Submit,
     text: &str,
     now: Timestamp,
-) -> Result<(Timestamp, Vec<String>), Status> {
+) -> Result<Vec<String>, Status> {
     let requested = RequestedDate::parse(text).ok_or_else(|| invalid("as_of", RequestedDate::EXPECTED))?;
 
     // The submission may bring the job's schedule, or change it.
@@ -51,10 +51,20 @@ pub(super) fn resolve(
         error_status(ErrorCode::Invalid, format!("cannot run {name} for {text}: {error}{remedy}"))
     })?;
 
-    let (RunDate::Scheduled(time) | RunDate::Midnight(time) | RunDate::Unscheduled { time, .. }) = date;
+    let (RunDate::Scheduled(time)
+    | RunDate::Midnight(time)
+    | RunDate::Moved { time, .. }
+    | RunDate::Unscheduled { time, .. }) = date;
+    submit.as_of = Some(time);
+    submit.ad_hoc = timetable.is_ad_hoc(date);
+
     let shown = time.rfc3339();
     let mut notes = Vec::new();
     match date {
+        RunDate::Moved { former, .. } => notes.push(format!(
+            "{name} has succeeded for {} before its triggers changed; this run repeats that day as {shown}",
+            former.rfc3339()
+        )),
         RunDate::Midnight(_) => notes.push(format!(
             "{name} has no scheduled time on that day, so the run is for midnight in the job's time zone, {shown}"
         )),
@@ -77,7 +87,27 @@ pub(super) fn resolve(
             declare those parameters";
         notes.push(note.to_owned());
     }
-    Ok((time, notes))
+    Ok(notes)
+}
+
+/// Warns if the edit that was just made to a job's schedule leaves today without a run, or gives it two.
+pub(super) fn note_for_edit(state: &State, job: JobHandle) -> Option<String> {
+    let record = state.tables().jobs().get(job).filter(|record| record.cursor.is_some())?;
+    let (day, times) = Timetable::of(state, job).day_of_move(&mut ScheduleCache::default(), format_date)?;
+
+    let name = format!("{}/{}", state.tenant(record.tenant).name, record.name);
+    let midnight = day.rfc3339();
+    let (day, _) = midnight.split_once('T')?;
+    match times {
+        0 => Some(format!(
+            "{name} will not run on {day}, because its new time has passed; run `berth job run {name} --as-of {day}`"
+        )),
+        1 => None,
+        _ => Some(format!(
+            "{name} is scheduled twice on {day}, at its old and its new time; to skip the second, pause the job \
+             until after it"
+        )),
+    }
 }
 
 /// Names the downstream jobs that a run without a date leaves waiting for a failed one.
@@ -116,8 +146,9 @@ mod tests {
             Recurrence { timezone: "America/New_York".into(), ..Recurrence::new(Pattern::Cron(cron.into())) };
         let schedule = Some(Schedule::new(when, Overlap::Skip));
         let spec = Some(Arc::new(JobSpec { schedule, ..test_job("load", vec![test_task("t", &[])]) }));
-        let submit = Submit { tenant: "default".into(), job: "load".into(), spec, ..Submit::default() };
-        resolve(&Cluster::new().state, &submit, text, timestamp("2027-01-01"))
+        let mut submit = Submit { tenant: "default".into(), job: "load".into(), spec, ..Submit::default() };
+        let notes = resolve(&Cluster::new().state, &mut submit, text, timestamp("2027-01-01"))?;
+        Ok((submit.as_of.unwrap(), notes))
     }
 
     #[test]

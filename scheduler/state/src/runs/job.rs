@@ -187,7 +187,8 @@ pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Res
     }
     let run = submit.start.map(|key| {
         let Submit { params, no_downstream, force: forced, .. } = submit;
-        let request = dated_request(cx, job, RunCause::Manual(key), submit.as_of);
+        let mut request = dated_request(cx, job, RunCause::Manual(key), submit.as_of);
+        request.ad_hoc |= submit.ad_hoc;
         let started_by = Some(cx.actor.clone());
         request_run(cx, job, RunRequest { started_by, params, no_downstream, forced, pinned, ..request })
     });

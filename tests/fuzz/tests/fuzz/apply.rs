@@ -99,6 +99,7 @@ impl World {
             job: spec.name.clone(),
             start: spec.service.is_none().then(|| RequestId(self.fuzzer.bits().into())),
             spec: Some(Arc::new(spec)),
+            ad_hoc: self.fuzzer.one_in(4),
             as_of: self.fuzzer.one_in(2).then(|| self.time().min(Timestamp::LATEST)),
             force: self.fuzzer.one_in(2),
             ..Submit::default()

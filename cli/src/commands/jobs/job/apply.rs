@@ -200,7 +200,12 @@ async fn apply(
 ) -> Result<(String, Value), Failure> {
     let tenant = spec.parsed.job.tenant.clone();
     let name = spec.parsed.job.name.clone();
-    let (submitted, warnings) = submit(session, client, spec, validation, checkouts, key).await?;
+    let (submitted, mut warnings) = submit(session, client, spec, validation, checkouts, key).await?;
+    for message in &submitted.date_notes {
+        session.output.warn(&berth_spec::escape(message));
+        warnings.push(json!({ "severity": "warning", "message": message }));
+    }
+
     let outcome = if submitted.changed { "registered" } else { "unchanged" };
     let json = json!({
         "tenant": tenant,

@@ -59,9 +59,13 @@ pub(super) fn resolve(
         timetable.times(&mut calendar, span, 1).pop().unwrap_or(start)
     } else {
         let until = *span.end() + Millis(1);
-        match timetable.last_before(&mut calendar, until) {
-            Some(date) => date,
-            None => return fail(&format!("no scheduled time was found before {}", until.rfc3339())),
+        let Some(time) = timetable.last_before(&mut calendar, until) else {
+            return fail(&format!("no scheduled time was found before {}", until.rfc3339()));
+        };
+        match timetable.former_time(&mut calendar, time, format_date) {
+            Ok(Some(former)) if !calendar.is_exhausted() => former,
+            Ok(_) => time,
+            Err(error) => return fail(&error.to_string()),
         }
     };
 

@@ -1,7 +1,7 @@
 //! Computes the interval of a run with `join: window`: the scheduled times of its upstream jobs between the
 //! previous scheduled time of its own job and its logical date. For `depends_on_past`, it has the previous date.
 //!
-//! The interval depends only on the schedules, so it is the same whatever requested the run.
+//! The interval depends only on the schedules and their history, so it is the same whatever requested the run.
 
 use berth_types::command::RunInterval;
 use berth_types::id::RunHandle;
@@ -100,6 +100,11 @@ fn interval_of(state: &State, calendar: &mut LimitedCalendar<'_>, run: &Run) -> 
                 && let Some(remaining) = cursor.remaining
             {
                 of_job.truncate(of_job.partition_point(|time| *time <= cursor.last) + remaining as usize);
+            }
+
+            if of_job.len() < room {
+                of_job = timetable.with_former_times(from + Millis(1)..=until, of_job);
+                of_job.truncate(room);
             }
         }
         room -= of_job.len();

@@ -5,6 +5,7 @@
 //! before the job existed. `apply` never calls this module, because members may have different time zone data.
 
 use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use berth_types::id::JobHandle;
@@ -42,6 +43,11 @@ pub enum Error {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunDate {
     Scheduled(Timestamp),
+    /// The day's scheduled time, and the time for which it has succeeded before the job's triggers changed.
+    Moved {
+        time: Timestamp,
+        former: Timestamp,
+    },
     /// The start of a day that has no scheduled time.
     Midnight(Timestamp),
     /// An exact time that is not scheduled, and the next one that is.
@@ -124,7 +130,11 @@ impl<'a> Timetable<'a> {
 
         match self.requested_times(calendar, start..=end, 2)?[..] {
             [] => Ok(RunDate::Midnight(start)),
-            [time] => Ok(RunDate::Scheduled(time)),
+            [time] => match self.former_time(calendar, time, format_date)? {
+                // The current upstream jobs have no runs for the former time.
+                Some(former) if self.sources[0].job != self.job => Ok(RunDate::Moved { time, former }),
+                former => Ok(RunDate::Scheduled(former.unwrap_or(time))),
+            },
             [first, ..] => Err(Error::SeveralTimes { first }),
         }
     }
@@ -148,40 +158,128 @@ impl<'a> Timetable<'a> {
         if calendar.is_exhausted() { Err(Error::Unevaluable) } else { Ok(times) }
     }
 
-    /// Returns the days around a range on which the job has succeeded for a scheduled time that it no longer has, oldest
-    /// first. That happens when `after` changes, here or upstream, because only a job's own past schedules are retained.
+    /// Returns true if a run for this date stays outside the job's sequence of dates, like one that was given none.
+    pub fn is_ad_hoc(&self, date: RunDate) -> bool {
+        let RunDate::Unscheduled { time, .. } = date else { return false };
+        self.outcome(time).is_none_or(|outcome| outcome.ad_hoc)
+            && !runs::date_sources(self.state, self.job).is_empty()
+    }
+
+    /// Maps those of `times` that the job did not have yet to the nearest time that it had on the same day, if that has
+    /// succeeded. They differ after a change of `after`, here or upstream, because only past schedules are retained.
     ///
     /// # Errors
     /// Fails if the schedules take too long to evaluate.
-    pub fn days_of_former_triggers(
+    pub fn former_times(
         &self,
         calendar: &mut dyn Calendar,
-        range: &RangeInclusive<Timestamp>,
+        times: &BTreeSet<Timestamp>,
         format_date: DateFormatter,
-    ) -> Result<Vec<RangeInclusive<Timestamp>>, Error> {
-        let mut days: Vec<RangeInclusive<Timestamp>> = Vec::new();
-        if range.is_empty() || runs::date_sources(self.state, self.job).is_empty() {
-            return Ok(days);
+    ) -> Result<BTreeMap<Timestamp, Timestamp>, Error> {
+        let mut moved = BTreeMap::new();
+        let unused = self.unused_times(times.iter().copied());
+        let (Some(&first), Some(&last)) = (unused.first(), unused.last()) else { return Ok(moved) };
+        if runs::date_sources(self.state, self.job).is_empty() {
+            return Ok(moved);
         }
 
         let margin = Millis(DAY_MS + HOUR_MS);
-        let keys = (self.job, *range.start() - margin)..=(self.job, *range.end() + margin);
         let mut calendar = LimitedCalendar::new(calendar, REQUEST_EVALUATIONS_MAX);
-        for (&(_, date), outcome) in self.state.tables().outcomes().range(keys) {
-            if days.last().is_some_and(|day| day.contains(&date))
-                || !is_scheduled_success(self.state, outcome)
-            {
-                continue;
-            }
+        let mut former = self.dates_of_scheduled_runs(first - margin..=last + margin);
+        former.retain(|date| self.times(&mut calendar, *date..=*date, 1).is_empty());
+        if calendar.is_exhausted() {
+            return Err(Error::Unevaluable);
+        }
 
-            if self.times(&mut calendar, date..=date, 1).is_empty() {
-                days.push(self.span(DayOrTime::Day(self.day_of(date, format_date)), format_date));
-            }
-            if calendar.is_exhausted() {
-                return Err(Error::Unevaluable);
+        for time in unused {
+            let neighbors = former.range(..time).next_back().into_iter().chain(former.range(time..).next());
+            let nearest = neighbors
+                .filter(|date| self.day_of(**date, format_date) == self.day_of(time, format_date))
+                .min_by_key(|date| date.0.abs_diff(time.0));
+            if let Some(&date) = nearest
+                && self.outcome(date).is_some_and(|outcome| outcome.succeeded)
+            {
+                moved.insert(time, date);
             }
         }
-        Ok(days)
+        Ok(moved)
+    }
+
+    /// Like [`Timetable::former_times`], for one time.
+    pub(crate) fn former_time(
+        &self,
+        calendar: &mut dyn Calendar,
+        time: Timestamp,
+        format_date: DateFormatter,
+    ) -> Result<Option<Timestamp>, Error> {
+        Ok(self.former_times(calendar, &BTreeSet::from([time]), format_date)?.remove(&time))
+    }
+
+    /// Takes all scheduled `times` in a range, and replaces those that the job did not have yet with those that it had.
+    pub(super) fn with_former_times(
+        &self,
+        range: RangeInclusive<Timestamp>,
+        times: Vec<Timestamp>,
+    ) -> Vec<Timestamp> {
+        let unused = self.unused_times(times.iter().copied());
+        if unused.is_empty() {
+            return times;
+        }
+
+        let mut dates = self.dates_of_scheduled_runs(range);
+        if dates.iter().all(|date| times.binary_search(date).is_ok()) {
+            return times;
+        }
+
+        dates.extend(times.into_iter().filter(|time| !unused.contains(time)));
+        Vec::from_iter(dates)
+    }
+
+    /// Returns those of `times` that have no outcome, and precede the last edit that can have changed the job's times.
+    fn unused_times(&self, times: impl Iterator<Item = Timestamp>) -> BTreeSet<Timestamp> {
+        let edited = runs::ancestors(self.state, self.job).map(|job| self.state.job(job).updated).max();
+        times.filter(|time| Some(*time) <= edited && self.outcome(*time).is_none()).collect()
+    }
+
+    fn dates_of_scheduled_runs(&self, range: RangeInclusive<Timestamp>) -> BTreeSet<Timestamp> {
+        let history =
+            self.state.tables().outcomes().range((self.job, *range.start())..=(self.job, *range.end()));
+        history
+            .filter(|(_, outcome)| is_scheduled_run(self.state, outcome))
+            .map(|((_, date), _)| *date)
+            .collect()
+    }
+
+    fn outcome(&self, date: Timestamp) -> Option<&'a Outcome> {
+        self.state.tables().outcomes().get(&(self.job, date))
+    }
+
+    /// If the job's last edit has moved the only time of that day, returns the day and the number of times that it has as a
+    /// result.
+    pub fn day_of_move(
+        &self,
+        calendar: &mut dyn Calendar,
+        format_date: DateFormatter,
+    ) -> Option<(Timestamp, usize)> {
+        let source = self.sources.first().filter(|source| source.job == self.job)?;
+        let [.., old, new] = &source.periods[..] else { return None };
+        if old.until != self.state.job(self.job).updated {
+            return None;
+        }
+
+        let day = self.day_of(old.until, format_date);
+        let span = self.span(DayOrTime::Day(day), format_date);
+        let mut calendar = LimitedCalendar::for_run(calendar);
+        for period in [old, new] {
+            let (when, owner) = period.schedule.as_ref()?;
+            let mut next_after =
+                |time: Timestamp| calendar.next_after(when, *owner, time).filter(|next| span.contains(next));
+            let first = next_after(*span.start() - Millis(1))?;
+            if next_after(first).is_some() {
+                return None;
+            }
+        }
+        Some((day, self.times(&mut calendar, span, 2).len()))
     }
 
     /// Returns the instants that a date covers: a whole day in the job's time zone, or a single one.
@@ -306,11 +404,9 @@ impl<'a> Source<'a> {
         };
 
         let past = job.past_schedules.iter().map(|past| period(past.when.as_ref(), past.until));
-        let current = state
-            .spec(job.spec)
-            .schedule
-            .as_ref()
-            .map(|schedule| period(Some(&schedule.when), Timestamp::MAX));
+        let current = state.spec(job.spec).schedule.as_ref().map(|schedule| {
+            period(Some(&schedule.when), end_of_count(state, handle).unwrap_or(Timestamp::MAX))
+        });
         Source { job: handle, periods: past.chain(current).collect() }
     }
 
@@ -342,10 +438,23 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Returns true for a success whose date came from a schedule. That is assumed once the run's summary has expired.
-fn is_scheduled_success(state: &State, outcome: &Outcome) -> bool {
+/// Returns the last time of a schedule that has used up its `count`.
+fn end_of_count(state: &State, handle: JobHandle) -> Option<Timestamp> {
+    let job = state.job(handle);
+    if job.cursor.map_or(job.suspended_count, |cursor| cursor.remaining) != Some(0) {
+        return None;
+    }
+
+    // A pause removes the cursor, and resuming moves it, so only the history has that time.
+    let last = job.cursor.map_or(state.time(), |cursor| cursor.last);
+    let mut history = state.tables().outcomes().range((handle, Timestamp(0))..=(handle, last));
+    Some(history.rfind(|(_, outcome)| !outcome.ad_hoc).map_or(last, |((_, date), _)| *date))
+}
+
+/// Returns true for a run whose date came from a schedule. That is assumed once the run's summary has expired.
+fn is_scheduled_run(state: &State, outcome: &Outcome) -> bool {
     let OutcomeKind::Run(id) = outcome.kind else { return false };
-    if !outcome.succeeded || outcome.ad_hoc {
+    if outcome.ad_hoc {
         return false;
     }
 
@@ -364,7 +473,7 @@ fn wall_clock(zone: &str, time: Timestamp, format_date: DateFormatter) -> Option
     Some(local + Millis(time.0 % 1000))
 }
 
-/// Returns when a wall clock in a zone shows `local`, or has just skipped it.
+/// Returns when a wall clock in a zone first shows `local`, or has just skipped it.
 fn instant_in(zone: &str, local: Timestamp, format_date: DateFormatter) -> Timestamp {
     if zone.is_empty() {
         return local;
@@ -372,9 +481,9 @@ fn instant_in(zone: &str, local: Timestamp, format_date: DateFormatter) -> Times
 
     // Offsets range from -12 to +14 hours.
     let shifts = (0..=26 * HOUR_MS).step_by(OFFSET_STEP_MS);
-    let times = Vec::from_iter(shifts.map(|shift| local + Millis(shift) - Millis(14 * HOUR_MS)));
-    let earlier = times.partition_point(|time| wall_clock(zone, *time, format_date) < Some(local));
-    times.get(earlier).copied().unwrap_or(local)
+    let mut times = shifts.map(|shift| local + Millis(shift) - Millis(14 * HOUR_MS));
+    // A clock that goes back rules out a binary search.
+    times.find(|time| wall_clock(zone, *time, format_date) >= Some(local)).unwrap_or(local)
 }
 
 /// A calendar that finds no more times once it has reached a number of evaluations.
@@ -392,7 +501,7 @@ impl LimitedCalendar<'_> {
         LimitedCalendar::new(calendar, EVALUATIONS_MAX)
     }
 
-    pub(super) fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.evaluations() >= self.limit
     }
 }

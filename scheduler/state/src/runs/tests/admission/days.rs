@@ -47,6 +47,9 @@ fn day_means_its_scheduled_time_in_the_zone_of_the_job() {
         // These days have 23 and 25 hours.
         ("0 0 * * *", NEW_YORK, "2026-03-08", "2026-03-08T05"),
         ("30 23 * * *", NEW_YORK, "2026-11-01", "2026-11-02T04:30"),
+        // These times occur twice.
+        ("30 1 * * *", NEW_YORK, "2026-11-01T01:30", "2026-11-01T05:30"),
+        ("30 1 * * *", "America/Chicago", "2026-11-01T01:30", "2026-11-01T06:30"),
         ("0 0 * * *", "Pacific/Kiritimati", "2026-12-20", "2026-12-19T10"),
         ("0 0 * * *", "Asia/Kathmandu", "2026-12-20", "2026-12-19T18:15"),
     ] {
@@ -119,5 +122,76 @@ fn ad_hoc_dates_stay_outside_the_sequence_of_downstream_jobs() {
     jobs.minutes(1);
     for name in ["up", "between", "sum"] {
         assert_eq!(jobs.drain(name), [START + 1], "{name}");
+    }
+}
+
+#[test]
+fn failure_at_an_unscheduled_time_holds_no_scheduled_run() {
+    let mut jobs = Jobs::new([JobSpec { depends_on_past: true, ..scheduled("a", 2, Overlap::AllowAll) }]);
+    let is_ad_hoc = |text: &str| {
+        let job = jobs.handle("a");
+        Timetable::of(&jobs.cluster.state, job).is_ad_hoc(run_date(&jobs.cluster, job, text).unwrap())
+    };
+    assert!(!is_ad_hoc("1970-01-01T10:00:00Z"));
+
+    let request = Submit {
+        tenant: "default".into(),
+        job: "a".into(),
+        start: Some(RequestId(1)),
+        as_of: Some(timestamp("1970-01-01T10:01")),
+        ad_hoc: is_ad_hoc("1970-01-01T10:01:00Z"),
+        ..Submit::default()
+    };
+    jobs.execute(Command::Submit(request));
+    jobs.end_next("a", BAD);
+    jobs.minutes(2);
+    assert_eq!(jobs.drain("a"), [START + 2]);
+}
+
+#[test]
+fn schedule_has_no_times_beyond_its_count() {
+    let mut jobs =
+        Jobs::new([with_schedule(scheduled("a", 1, Overlap::AllowAll), |schedule| schedule.count = Some(2))]);
+    jobs.minutes(4);
+    for paused in [true, false] {
+        jobs.pause("a", paused);
+        assert_eq!(jobs.scheduled_minutes("a", START + 1, START + 9), [START + 1, START + 2]);
+    }
+}
+
+#[test]
+fn moving_a_daily_time_across_the_present_is_noticed() {
+    for (old, new, expected) in
+        [("3", "2", Some(0)), ("2", "3", Some(2)), ("3", "4", Some(1)), ("2", "*", None)]
+    {
+        let mut cluster = Cluster::new();
+        apply_at(&mut cluster, "2026-12-10T12", "load", &cron(&format!("0 {old} * * *"), NEW_YORK));
+        let job =
+            apply_at(&mut cluster, "2026-12-20T07:30", "load", &cron(&format!("0 {new} * * *"), NEW_YORK));
+        let found =
+            Timetable::of(&cluster.state, job).day_of_move(&mut ScheduleCache::default(), format_date);
+        assert_eq!(found, expected.map(|times| (timestamp("2026-12-20"), times)), "{old} to {new}");
+    }
+}
+
+#[test]
+fn day_that_succeeded_under_former_triggers_satisfies_windows_and_waiting_tasks() {
+    const DAY: u64 = 24 * 60;
+    let part = after(job("part"), &["load"], JoinPolicy::SameRun);
+    let mut jobs = Jobs::new([scheduled("load", 7, Overlap::Skip), part]);
+    jobs.minutes(5);
+    jobs.drain("load");
+    assert_eq!(jobs.drain("part"), [START + 2]);
+
+    jobs.apply(scheduled("part", 4, Overlap::Skip));
+    jobs.apply(report(Overlap::Skip));
+    jobs.start("report", Some(START + 4), false);
+    assert_eq!(jobs.drain("report"), [START + 4]);
+
+    jobs.apply(parsed("waiter", &["tasks: [{ name: w, wait_for_run: part }]"]));
+    for (date, result) in [(START + 4, Some(OK)), (START + 8, None), (START + DAY, None)] {
+        let run = jobs.start("waiter", Some(date), false);
+        jobs.cluster.start_control_tasks();
+        assert_eq!(jobs.cluster.result_of(run), result, "{date}");
     }
 }
