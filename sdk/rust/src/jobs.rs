@@ -66,7 +66,7 @@ pub struct Submitted {
     pub run: Option<String>,
     /// The Raft log index at which the submission was applied.
     pub index: u64,
-    /// Explains why the run may not count for the date that the caller meant.
+    /// Explains why the run may not count for the date that the caller meant, or what a new schedule means for today.
     pub date_notes: Vec<String>,
     /// True if the spec has triggers that start no runs, because the job has only been run and never applied.
     pub triggers_inactive: bool,

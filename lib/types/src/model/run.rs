@@ -72,6 +72,7 @@ pub struct Run {
     /// wait to start.
     pub pinned: bool,
     /// The logical date is only the time at which a user or an event requested the run, or the one that caused it.
+    /// That includes an exact time that the job's schedules do not have.
     pub ad_hoc: bool,
     /// What a run with `join: window` or `depends_on_past` depends on. `None` until the leader has computed it.
     pub interval: Option<Arc<Interval>>,
