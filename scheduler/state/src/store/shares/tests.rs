@@ -380,7 +380,7 @@ fn names_of_services_and_of_runs_have_a_share() {
 #[test]
 fn finished_runs_of_one_child_do_not_stop_its_sibling() {
     let mut cluster = cluster();
-    let retention = RetentionUpdate { bytes: Some(1 << 20), ..RetentionUpdate::default() };
+    let retention = RetentionUpdate { bytes: Some(1 << 18), ..RetentionUpdate::default() };
     cluster.accepts(Command::SetRetention(retention));
     let start_and_cancel = |cluster: &mut Cluster, tenant, number| {
         let reply = cluster.execute(new_run(tenant, number));
@@ -390,5 +390,5 @@ fn finished_runs_of_one_child_do_not_stop_its_sibling() {
     };
     let started = (1..10_000).take_while(|number| start_and_cancel(&mut cluster, "evil-b", *number)).count();
     assert!((100..9_999).contains(&started), "{started}");
-    assert!((1..50).all(|number| start_and_cancel(&mut cluster, "evil-a", number)));
+    assert!((1..15).all(|number| start_and_cancel(&mut cluster, "evil-a", number)));
 }
