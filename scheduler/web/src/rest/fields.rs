@@ -12,12 +12,12 @@ use crate::error::ApiError;
 pub(crate) const KEY: &str = "idempotency_key";
 /// The name of the message type that callers write in job spec syntax instead of field by field.
 pub(crate) const SPEC: &str = "JobSpec";
+/// Fields that only gRPC clients set. The gateway creates tokens itself, and validates one spec at a time.
+const GRPC_ONLY: [&str; 2] = ["berth.v1.CreateTokenRequest.hash", "berth.v1.ValidateRequest.batch"];
 
 /// Returns the fields that a caller may set. The gateway fills in the rest.
 pub(crate) fn settable(message: &MessageDescriptor) -> impl Iterator<Item = FieldDescriptor> {
-    message
-        .fields()
-        .filter(|field| field.name() != KEY && field.full_name() != "berth.v1.CreateTokenRequest.hash")
+    message.fields().filter(|field| field.name() != KEY && !GRPC_ONLY.contains(&field.full_name()))
 }
 
 pub(super) fn message(

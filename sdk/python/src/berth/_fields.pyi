@@ -14,7 +14,7 @@ class JobFields(TypedDict, total=False):
     owner: str
     labels: Table
     priority: int
-    schedule: Table
+    schedule: str | Table | Sequence[str]
     concurrency: int | str | Table
     semaphores: str | Mapping[str, int] | Sequence[str]
     notify: str | Table | Sequence[str | Table]
@@ -22,7 +22,7 @@ class JobFields(TypedDict, total=False):
     queue_timeout: Duration
     cleanup_timeout: Duration
     deadline: Duration | Table
-    after: Table | Sequence[str]
+    after: str | Table | Sequence[str]
     depends_on_past: bool
     events: Table
     inputs: str | Table | Sequence[str | Table]
@@ -59,7 +59,7 @@ class SharedFields(GroupFields, total=False):
     network: str
     on_disconnect: str | Table
     constraints: str | Sequence[str]
-    volumes: Sequence[str | Table]
+    volumes: str | Sequence[str | Table]
     files: Table
     distinct: str
     spread: Table
