@@ -13,6 +13,7 @@ mod chunks;
 pub(crate) mod compression;
 mod cqlsh;
 pub(crate) mod csv;
+mod detect;
 pub(crate) mod edm;
 mod encoding;
 mod export;

@@ -280,9 +280,7 @@ mod tests {
         for option in all() {
             assert!(option.help.ends_with('.'), "{}", option.path());
             for value in examples(option) {
-                let mut options = parse(option, &[value.as_str()]).unwrap();
-                // The dialect records that a header was requested, although that is the default.
-                options.csv.header.take_if(|header| *header);
+                let options = parse(option, &[value.as_str()]).unwrap();
                 let is_default = option.default == Some(value.as_str());
                 assert_eq!(options == Options::default(), is_default, "{}: {value}", option.path());
             }

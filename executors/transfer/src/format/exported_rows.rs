@@ -36,6 +36,9 @@ impl<'a> ExportedRows<'a> {
         // An empty export has skipped nothing, and the delimiter is known even if a name contains another one.
         let mut options = ReadOptions { report: Report::default(), ..ReadOptions::new(spec) };
         options.csv.delimiter = (!format.is_json()).then(|| Dialect::new(&options.csv, format).delimiter);
+        if !format.is_json() {
+            options.csv.header.get_or_insert(true);
+        }
         options.csv.columns.clear();
         let name = format!("export.{}", format.extension());
         let mut records = RecordReader::open(&name, Box::new(from), &options)?;

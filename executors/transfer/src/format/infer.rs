@@ -258,12 +258,12 @@ fn split<'t>(text: &'t str, separators: &[char]) -> (&'t str, Option<&'t str>) {
     text.split_once(separators).map_or((text, None), |(before, after)| (before, Some(after)))
 }
 
-fn boolean(text: &str) -> Option<Kind> {
+pub(super) fn boolean(text: &str) -> Option<Kind> {
     matches!(text, "true" | "false" | "True" | "False" | "TRUE" | "FALSE").then_some(Kind::Bool)
 }
 
 /// Returns the type of a date or timestamp in ISO 8601 form.
-fn time(text: &str) -> Option<Kind> {
+pub(super) fn time(text: &str) -> Option<Kind> {
     let moment = Moment::parse(text).filter(|_| text.trim_ascii() == text && !text.starts_with("0000"))?;
     if text.len() == DATE_LENGTH {
         return Some(Kind::Date);

@@ -12,6 +12,11 @@ use crate::table::column::Column;
 const PREFIX_BYTES: usize = 54;
 const HASH_DIGITS: usize = 8;
 
+/// Returns the name of a column that has none. Positions start at 1.
+pub(super) fn positional(position: usize) -> String {
+    format!("column{position}")
+}
+
 /// Names the empty fields of a CSV header by their position, and numbers the repeated ones.
 pub(super) fn complete_header(mut header: Vec<String>, report: &Report) -> Vec<String> {
     let mut taken: HashSet<String> = header.iter().cloned().collect();
@@ -21,7 +26,7 @@ pub(super) fn complete_header(mut header: Vec<String>, report: &Report) -> Vec<S
         let occurrence = occurrences.entry(name.clone()).or_default();
         *occurrence += 1;
         let (mut unique, cause) = if name.is_empty() {
-            (format!("column{position}"), "is empty".to_owned())
+            (positional(position), "is empty".to_owned())
         } else if *occurrence > 1 {
             (format!("{name}_{occurrence}"), format!("repeats `{name}`"))
         } else {

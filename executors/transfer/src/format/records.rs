@@ -5,7 +5,8 @@ use std::io::{self, BufRead};
 
 use berth_transfer_spec::csv::Csv;
 
-use super::csv::{Defect, Dialect, Parser};
+use super::csv::{Defect, Parser};
+use super::detect::{self, FirstRecord};
 use super::encoding::Charset;
 use super::json::{Object, Splitter};
 use super::{Format, html, names};
@@ -20,7 +21,7 @@ use crate::table::rows::Row;
 
 /// A record may take this fraction of the task's memory, because several copies of it exist at once.
 const RECORDS_PER_MEMORY: u64 = 8;
-/// Number of bytes that are inspected to recognize the format of a file without a known extension.
+/// Number of bytes that are inspected to recognize a binary format.
 const SNIFF_BYTES: usize = 256;
 /// The signatures of formats that are mistaken for text, each with its cause and remedy.
 const BINARY_FORMATS: [(&[u8], &str); 6] = [
@@ -55,6 +56,26 @@ impl ReadOptions {
             max_record_bytes,
             report: spec.report.clone(),
         }
+    }
+
+    /// Applies what was detected about the first record of a file, and reports a guess.
+    fn assume(&mut self, path: &str, first: FirstRecord) {
+        let guess = match first {
+            FirstRecord::Names => return,
+            FirstRecord::Doubtful => "is read as the header, but may be a row",
+            FirstRecord::Values { fields } => {
+                self.csv.header = Some(false);
+                if self.csv.columns.is_empty() {
+                    self.csv.columns = (1..=fields).map(names::positional).collect();
+                }
+                "is read as a row, because it does not look like a header"
+            }
+        };
+
+        self.report.warn(format_args!(
+            "the first line of {path} {guess}; set `csv.header` (`--csv-header`) to `true`, or to `false` with the \
+             names in `csv.columns` (`--csv-columns`)"
+        ));
     }
 }
 
@@ -134,7 +155,7 @@ impl<'a> RecordReader<'a> {
         }
 
         let charset = Charset::new(options.csv.encoding.as_deref())?;
-        let peeked = charset.decode(bytes).and_then(|text| compression::peek(text, SNIFF_BYTES));
+        let peeked = charset.decode(bytes).and_then(|text| compression::peek(text, detect::SAMPLE_BYTES));
         let (start, text) = peeked.map_err(|error| read_error(path, error))?;
         if start.is_empty() {
             options.report.skipped(path, "it is empty");
@@ -142,9 +163,14 @@ impl<'a> RecordReader<'a> {
         }
         let has_settings = options.csv != Csv::default();
         let format = Format::of(path).unwrap_or(if has_settings { Format::Csv } else { sniff(&start) });
+        let mut options = options.clone();
         let content = match format {
             Format::Csv | Format::Tsv => {
-                Content::Csv(Parser::new(text, Dialect::new(&options.csv, format), options.max_record_bytes))
+                let dialect = detect::dialect(&start, &options.csv, format);
+                if options.csv.header.is_none() {
+                    options.assume(path, detect::first_record(&start, &dialect));
+                }
+                Content::Csv(Parser::new(text, dialect, options.max_record_bytes))
             }
             Format::Ndjson | Format::Json if has_settings => {
                 return Err(Error::invalid(format!(
@@ -156,9 +182,8 @@ impl<'a> RecordReader<'a> {
             }
         };
         let names = options.csv.columns.clone();
-        let mut reader =
-            RecordReader { path: path.to_owned(), options: options.clone(), content, names, blank_lines: 0 };
-        let has_content = options.csv.header == Some(false) || reader.read_header()?;
+        let mut reader = RecordReader { path: path.to_owned(), options, content, names, blank_lines: 0 };
+        let has_content = reader.options.csv.header == Some(false) || reader.read_header()?;
         Ok(has_content.then_some(reader))
     }
 
@@ -306,7 +331,9 @@ fn sniff(start: &[u8]) -> Format {
 pub(super) fn delimiter_hint(header: &[u8]) -> Option<String> {
     let others = [(b';', "`;`"), (b'\t', "`tab`"), (b'|', "`|`"), (b',', "`,`")];
     let (_, name) = others.iter().find(|(byte, _)| header.contains(byte))?;
-    Some(format!("the header seems to use another delimiter; set `csv.delimiter` to {name}"))
+    Some(format!(
+        "the header seems to use another delimiter; set `csv.delimiter` (`--csv-delimiter`) to {name}"
+    ))
 }
 
 /// Returns the names of a file's columns: those in `csv.columns` if there are any, or else its header.

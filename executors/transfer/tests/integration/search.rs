@@ -24,7 +24,7 @@ type Case<S> = fn(&S) -> Result<()>;
 const CASES: &[(&str, Case<SearchServer>)] = cases![
     files::identical_rows_stay_apart,
     files::mapping_holds_all_values,
-    files::other_delimiter_needs_a_setting,
+    files::other_delimiter_is_detected,
     files::duplicate_ids_are_rejected,
     files::existing_mapping_never_changes_values_silently,
     files::replace_keeps_settings_mappings_and_aliases,

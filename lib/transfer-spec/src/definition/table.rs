@@ -257,7 +257,9 @@ const ROWS: &[Definition] = &[
 
 const CSV: &[Definition] = &[
     Definition::new("delimiter", Kind::Text)
-        .help("Field separator, as one character or `tab`; by default a comma, or a tab for `.tsv` files.")
+        .help(
+            "Field separator, as one character or `tab`; by default detected, or a comma (a tab in `.tsv`).",
+        )
         .aka(&["separator", "sep"])
         .flags(&[Flag::value("csv-delimiter", "CHARACTER")]),
     Definition::new("quote", Kind::Text)
@@ -276,8 +278,9 @@ const CSV: &[Definition] = &[
         .aka(&["charset"])
         .flags(&[Flag::value("csv-encoding", "NAME")]),
     Definition::new("header", Kind::Bool)
-        .default("true")
-        .help("Whether the first line holds the column names.")
+        .help(
+            "Whether the first line holds the column names; by default it does, unless it looks like a row.",
+        )
         .aka(&["headers"])
         .flags(&[Flag::value("csv-header", "BOOL")]),
     Definition::new("null", Kind::Text)

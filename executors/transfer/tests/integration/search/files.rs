@@ -53,13 +53,11 @@ pub(super) fn mapping_holds_all_values(server: &SearchServer) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn other_delimiter_needs_a_setting(server: &SearchServer) -> Result<()> {
+pub(super) fn other_delimiter_is_detected(server: &SearchServer) -> Result<()> {
     let workspace = server.workspace()?;
     workspace.write("items.csv", "id;item\n1;tea\n")?;
     let spec = "from items.csv\nto es://search/items\nid id\n";
-    workspace.run(spec)?.expect(79, "csv.delimiter")?;
-    ensure!(server.indexes("items")? == 0);
-    workspace.run(&format!("{spec}csv.delimiter ;\n"))?.expect(0, "1 row")?;
+    workspace.run(spec)?.expect(0, "1 row")?;
     ensure!(server.source("items", "1")? == r#"{"id":1,"item":"tea"}"#);
     Ok(())
 }
