@@ -1,5 +1,7 @@
 //! Lists the source files of a table transfer. [`crate::format`] parses them.
 
+use std::collections::HashMap;
+
 use berth_transfer_spec::{parquet, patterns};
 
 use crate::error::{Error, Kind};
@@ -49,7 +51,22 @@ pub(crate) fn list_files(spec: &TransferSpec, source: &dyn Source) -> Result<Vec
 /// Removes and reports the files that merely lie next to the data.
 pub(super) fn data_files(spec: &TransferSpec, include: &[String], entries: Vec<Entry>) -> Vec<Entry> {
     let entries = without_hidden(spec, include, entries);
-    without_other_extensions(include, entries, spec.options.extract.is_some(), &spec.report)
+    let entries = without_other_extensions(include, entries, spec.options.extract.is_some(), &spec.report);
+    report_compressed_copies(&entries, &spec.report);
+    entries
+}
+
+/// Warns of files such as `a.csv` and `a.csv.gz`. Both are read, because their names do not prove that they are equal.
+fn report_compressed_copies(entries: &[Entry], report: &Report) {
+    let mut seen = HashMap::new();
+    for path in entries.iter().map(|entry| entry.path.as_str()) {
+        let uncompressed = compression::inner_name(path).unwrap_or(path);
+        if let Some(other) = seen.insert(uncompressed, path) {
+            report.warn(format_args!(
+                "both {other} and {path} are read; if they have the same rows, leave one out with `exclude`"
+            ));
+        }
+    }
 }
 
 /// Removes and reports files such as `a.txt.tmp`, unless there are no others: Dask names its output `0.part`. If some
@@ -144,6 +161,17 @@ pub(crate) fn refuse_unconverted(spec: &TransferSpec) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn compressed_copies_cause_a_warning() {
+        for (paths, warnings) in
+            [(["a.csv", "a.csv.gz"], 1), (["a.csv.gz", "a.csv.zst"], 1), (["a.csv", "b/a.csv.gz"], 0)]
+        {
+            let report = Report::default();
+            report_compressed_copies(&paths.map(|path| Entry::at(path.into())), &report);
+            assert_eq!(report.totals().warnings, warnings, "{paths:?}");
+        }
+    }
 
     #[test]
     fn only_leftovers_are_skipped_beside_pages() {
