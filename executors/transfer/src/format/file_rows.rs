@@ -203,6 +203,12 @@ impl<'a> FileRows<'a> {
                 let name = slot.column.name.escape_debug();
                 progress::warn(&format!("column `{name}` becomes text, because {obstacle}"));
             }
+            if field.drops_plus_signs() && slot.column.kind.is_number() {
+                let name = slot.column.name.escape_debug();
+                progress::warn(&format!(
+                    "column `{name}` is read as numbers, which drops each `+`; to store text, set `types` (`--type`)"
+                ));
+            }
             Some(slot.column.kind)
         };
         Ok(columns.map(infer).collect())

@@ -35,6 +35,8 @@ const SUBSCRIBER_DIGITS: RangeInclusive<usize> = 7..=14;
 pub(super) enum Obstacle {
     #[error("it contains `{0}`; if that stands for a missing number, set `csv.null`")]
     MissingMarker(String),
+    #[error("it contains `{0}`, which is not a supported notation for numbers")]
+    UnknownNotation(String),
     #[error("it has several spellings of {0}, which may be different codes; to store numbers, set `types`")]
     Spellings(String),
     #[error("its values start with `+`, as telephone numbers do; to store numbers, set `types`")]
@@ -176,7 +178,13 @@ impl Inference {
         }
 
         if let Some(marker) = self.markers.first() {
-            return Some(Obstacle::MissingMarker(marker.replace(char::is_control, " ")));
+            let marker = marker.replace(char::is_control, " ");
+            let is_numeric =
+                marker.chars().find(char::is_ascii_alphanumeric).is_some_and(|c| c.is_ascii_digit());
+            if is_numeric {
+                return Some(Obstacle::UnknownNotation(marker));
+            }
+            return Some(Obstacle::MissingMarker(marker));
         }
         if self.has_phone_numbers && !self.has_quantities {
             return Some(Obstacle::PlusSigns);
@@ -186,6 +194,11 @@ impl Inference {
             return Some(Obstacle::BareExponent);
         }
         self.respelled.clone().map(Obstacle::Spellings)
+    }
+
+    /// Returns `true` if values that may be telephone numbers become numbers, which have no `+`.
+    pub(super) fn drops_plus_signs(&self) -> bool {
+        self.has_phone_numbers && self.kind().is_number()
     }
 
     /// Returns the type. A field without values is text, and only JSON tells `"1"` from `1`.
@@ -332,6 +345,8 @@ mod tests {
             (["1", "inf"], Some(Obstacle::MissingMarker("inf".to_owned()))),
             (["1", "#DIV/0!"], Some(Obstacle::MissingMarker("#DIV/0!".to_owned()))),
             (["1", " "], Some(Obstacle::MissingMarker(" ".to_owned()))),
+            (["1", "1,000"], Some(Obstacle::UnknownNotation("1,000".to_owned()))),
+            (["1", "1.0D+03"], Some(Obstacle::UnknownNotation("1.0D+03".to_owned()))),
             (["2E1", "20"], Some(Obstacle::BareExponent)),
             (["+44", "0"], Some(Obstacle::PlusSigns)),
             (["+1.4155550100", "+44.2079460000"], Some(Obstacle::PlusSigns)),
@@ -343,6 +358,13 @@ mod tests {
             let inference = infer(&values);
             assert_eq!((inference.kind(), inference.obstacle()), (TEXT, expected), "{values:?}");
         }
+    }
+
+    #[test]
+    fn notices_lost_plus_signs() {
+        assert!(infer(&["+4479296", "555123"]).drops_plus_signs());
+        assert!(!infer(&["+4479296", "+555123"]).drops_plus_signs());
+        assert!(!infer(&["+1.5", "2"]).drops_plus_signs());
     }
 
     #[test]
