@@ -14,16 +14,25 @@ use crate::http::{Class, ErrorResponse, Response};
 use crate::store::{Comparison, Entries, Entry, Loss};
 use crate::task::progress;
 
-/// Maximum number of copies without tags that are remembered, in about 20 MiB. The next one is written again,
-/// which shows whether the service still refuses tags.
-const MAX_UNTAGGED: usize = 1_800_000;
+/// Maximum number of incomplete copies that are remembered, in about 20 MiB. The next one is written again,
+/// which shows whether that is still impossible.
+const MAX_INCOMPLETE: usize = 1_800_000;
+
+/// Why a copy with the current content is kept although its properties differ from its source's.
+#[derive(Clone, Copy, Hash)]
+enum Gap {
+    /// It was made while the service had no tags.
+    Untagged,
+    /// The source cannot be read to copy it again.
+    Archived,
+}
 
 #[derive(Debug)]
 pub(in crate::store) struct Destination {
     rules: &'static PropertyRules,
     refused: RwLock<Refused>,
-    /// Hashes of the fingerprints of sources whose current copies were made while the service had no tags.
-    untagged: RwLock<HashSet<u64>>,
+    /// Hashes of the fingerprints of sources whose copies are incomplete, each with its [`Gap`].
+    incomplete: RwLock<HashSet<u64>>,
     /// The credentials cannot list or read, so every write is unconditional.
     is_write_only: AtomicBool,
     /// The service has refused a server-side copy, so it is not asked again.
@@ -37,7 +46,7 @@ impl Destination {
         Destination {
             rules,
             refused: RwLock::default(),
-            untagged: RwLock::default(),
+            incomplete: RwLock::default(),
             is_write_only: AtomicBool::new(false),
             refuses_copies: AtomicBool::new(false),
             has_noted_fallback: AtomicBool::new(false),
@@ -88,26 +97,36 @@ impl Destination {
         // An earlier run may have found that the service has no tags. It may have them by now, so that says
         // nothing about other objects.
         let without_tags = Refused { tags: Some(TagRefusal::Unsupported), ..Refused::default() };
-        if origin != self.rules.translate(source, &without_tags).origin {
+        let gap = if origin == self.rules.translate(source, &without_tags).origin {
+            Gap::Untagged
+        } else if source.properties.is_archived() {
+            Gap::Archived
+        } else {
             return Comparison::Different;
-        }
+        };
 
-        let mut untagged = self.untagged.write().unwrap_or_else(PoisonError::into_inner);
-        let hash = untagged.hasher().hash_one(source.fingerprint());
-        if untagged.len() < MAX_UNTAGGED {
-            untagged.insert(hash);
+        let mut incomplete = self.incomplete.write().unwrap_or_else(PoisonError::into_inner);
+        let hash = incomplete.hasher().hash_one((source.fingerprint(), gap));
+        if incomplete.len() < MAX_INCOMPLETE {
+            incomplete.insert(hash);
         }
-        Comparison::from(untagged.contains(&hash))
+        Comparison::from(incomplete.contains(&hash))
     }
 
     /// Returns what the copy of `source` lacks, whether this run writes it or has found it to be current.
     pub(in crate::store) fn losses(&self, source: &Entry) -> Vec<Loss> {
         let mut refused = self.refused.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let untagged = self.untagged.read().unwrap_or_else(PoisonError::into_inner);
-        if untagged.contains(&untagged.hasher().hash_one(source.fingerprint())) {
+        let incomplete = self.incomplete.read().unwrap_or_else(PoisonError::into_inner);
+        let has = |gap: Gap| incomplete.contains(&incomplete.hasher().hash_one((source.fingerprint(), gap)));
+        if has(Gap::Untagged) {
             refused.tags = Some(TagRefusal::Unsupported);
         }
-        self.rules.translate(source, &refused).losses
+
+        let mut losses = self.rules.translate(source, &refused).losses;
+        if has(Gap::Archived) {
+            losses.push(Loss::Other("latest tags or metadata (the source is archived)".to_owned()));
+        }
+        losses
     }
 
     /// Sends a request that creates an object with the properties of `source`. If it fails because of tags or

@@ -35,6 +35,14 @@ pub(super) fn aging_is_no_change(fixture: &Fixture<'_>) -> Result<()> {
         ensure!(fixture.store.request("HEAD", "raw/aged/surplus", &[], &[])?.status == 404);
     }
 
+    // The tags of an archived blob can still change.
+    let tags = b"<Tags><TagSet><Tag><Key>a</Key><Value>1</Value></Tag></TagSet></Tags>";
+    fixture
+        .store
+        .request("PUT", "raw/aging/x?comp=tags", &["content-type: application/xml"], tags)?
+        .ensure_success()?;
+    fixture.run("$RAW/aging/", "$RAW/aged/", "mirror 100")?.expect(0, "latest tags")?;
+
     // An archived blob without a current copy fails, and leaves what is there.
     fixture.store.put("raw/outdated/x", &[], b"0")?;
     fixture.run("$RAW/aging/", "$RAW/outdated/", "")?.expect(79, "BlobArchived")?;
