@@ -84,11 +84,17 @@ impl Failure {
 
     /// A command line parse error.
     pub(crate) fn from_clap(error: &clap::Error) -> Failure {
-        let text = error.render().to_string();
+        let original = error.render().to_string();
+        let text = azure::redact(&original);
         let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
         let first = lines.next().unwrap_or_default();
         let failure = Failure::usage(first.strip_prefix("error: ").unwrap_or(first));
-        lines.fold(failure, Failure::note)
+        let failure = lines.fold(failure, Failure::note);
+        if text == original {
+            return failure;
+        }
+
+        failure.help("`berth connection set` reads a key or a SAS from its prompt or from stdin")
     }
 
     pub(crate) fn spec(report: Report) -> Failure {
@@ -252,6 +258,15 @@ mod tests {
                 reason: "connection refused".into(),
             })
             .into()
+    }
+
+    #[test]
+    fn usage_error_masks_secrets() {
+        for argument in ["AccountName=a;AccountKey=SECRET", "https://a/b?sv=1&sig=SECRET"] {
+            let error = clap::Command::new("berth").try_get_matches_from(["berth", argument]).unwrap_err();
+            let text = Failure::from_clap(&error).render(false);
+            assert!(text.contains("stdin") && !text.contains("SECRET"), "{text}");
+        }
     }
 
     #[test]

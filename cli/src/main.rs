@@ -43,6 +43,7 @@ use std::process::ExitCode;
 
 use berth_client::IdempotencyKey;
 use berth_json as json;
+use berth_transfer_spec::azure;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use clap_complete::CompleteEnv;
 
@@ -71,12 +72,7 @@ fn main() -> ExitCode {
         .and_then(|matches| Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command)))
     {
         Ok(cli) => cli,
-        Err(error) if error.use_stderr() && commands::wants_json(&args) => {
-            let failure = failure::Failure::from_clap(&error);
-            output::Output { format: output::Format::Json }.print_error(&failure);
-            return failure.exit().into();
-        }
-        Err(error) => error.exit(),
+        Err(error) => return print_usage_error(&error, &args),
     };
     let output = cli.global.output();
     let result = tokio::runtime::Builder::new_multi_thread()
@@ -92,6 +88,20 @@ fn main() -> ExitCode {
             failure.exit().into()
         }
     }
+}
+
+/// Leaves the output to clap, unless it must be JSON or would repeat a secret.
+fn print_usage_error(error: &clap::Error, args: &[OsString]) -> ExitCode {
+    let wants_json = commands::wants_json(args);
+    let needs_own_form = wants_json || azure::has_secret(&error.render().to_string());
+    if !error.use_stderr() || !needs_own_form {
+        error.exit();
+    }
+
+    let format = if wants_json { output::Format::Json } else { output::Format::Table };
+    let failure = failure::Failure::from_clap(error);
+    output::Output { format }.print_error(&failure);
+    failure.exit().into()
 }
 
 /// Returns the value of `--idempotency-key`, whichever subcommand has it.

@@ -244,6 +244,11 @@ pub(crate) fn expand_secret(settings: &mut Settings, secret: &str) -> Result<Str
     let kind = settings.get("kind").map_or("az", String::as_str);
     let text = unquote(secret);
     let (address, secret) = if let Some(string) = ConnectionString::parse(text) {
+        if string.get("UseDevelopmentStorage").is_some() {
+            let remedy = "enter the emulator's full connection string, with its `AccountKey` and endpoints";
+            return Err(Error::new("auth", format!("`UseDevelopmentStorage` is not supported; {remedy}")));
+        }
+
         let lacks = |what: &str| {
             Error::new("auth", format!("the connection string has no {what}; enter a complete one"))
         };
@@ -256,6 +261,10 @@ pub(crate) fn expand_secret(settings: &mut Settings, secret: &str) -> Result<Str
     } else {
         return Ok(text.to_owned());
     };
+
+    if address.endpoint.as_ref().is_some_and(|endpoint| endpoint.contains(".file.core.")) {
+        return Err(Error::new("auth", "Azure Files is not supported; mount the share and use its path"));
+    }
 
     for (name, value) in [
         ("kind", address.kind.map(str::to_owned)),
@@ -293,6 +302,9 @@ pub fn location_error(location: &str) -> Option<String> {
     } else if Store::of(location) == Some(Store::Azure) {
         parameter(location.split_once('?')?.1, "sv")?;
         "ends with a SAS, which is a secret: remove it, and enter it in `berth connection set`".to_owned()
+    } else if Store::of(location) == Some(Store::Disk) {
+        parameter(location.split_once('?')?.1, "sv")?;
+        "looks like a SAS URL without its scheme: start it with `https://`".to_owned()
     } else {
         return None;
     };
@@ -370,6 +382,8 @@ mod tests {
             ("kind=az account=b", "AccountName=a;AccountKey=SECRET", "--account a"),
             ("kind=az", "https://a.queue.core.windows.net/q?sig=SECRET", "--kind azqueue"),
             ("kind=az", "AccountName=a", "`AccountKey`"),
+            ("kind=az", "UseDevelopmentStorage=true", "emulator"),
+            ("kind=az", "https://a.file.core.windows.net/raw?sv=1&sig=SECRET", "Azure Files"),
             ("kind=az", "SECRET", "requires `account`"),
             ("kind=az account=AccountName=a;AccountKey=SECRET", "", "as the secret"),
         ] {
@@ -401,6 +415,14 @@ mod tests {
             let message = location_error(location).unwrap();
             assert!(message.contains("--account a`") && !message.contains("SECRET"), "{message}");
         }
+    }
+
+    #[test]
+    fn sas_url_without_a_scheme_is_no_path() {
+        for location in ["a.blob.core.windows.net/raw?sv=1&sig=SECRET", "127.0.0.1:1/a/raw?sig=SECRET&sv=1"] {
+            assert!(location_error(location).unwrap().contains("`https://`"), "{location}");
+        }
+        assert_eq!(location_error("out/sig=1/"), None);
     }
 
     #[test]
