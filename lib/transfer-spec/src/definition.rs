@@ -213,6 +213,12 @@ impl Definition {
         Definition { default: Some(default), ..self }
     }
 
+    /// Makes both values of a Boolean differ from leaving it out.
+    const fn without_default(mut self) -> Definition {
+        self.default = None;
+        self
+    }
+
     const fn help(self, help: &'static str) -> Definition {
         Definition { help, ..self }
     }

@@ -278,6 +278,7 @@ const CSV: &[Definition] = &[
         .aka(&["charset"])
         .flags(&[Flag::value("csv-encoding", "NAME")]),
     Definition::new("header", Kind::Bool)
+        .without_default()
         .help(
             "Whether the first line holds the column names; by default it does, unless it looks like a row.",
         )
