@@ -36,6 +36,8 @@ pub(super) struct Selection {
     failed: u32,
     /// The number of dates that were left out because their day has succeeded under former triggers.
     moved: u32,
+    /// When the current schedule came into force, if the range begins before that.
+    edit: Option<Timestamp>,
 }
 
 impl Selection {
@@ -50,6 +52,12 @@ impl Selection {
             if count > 0 {
                 lines.push(format!("not included: {} {reason}", pluralize(count, "date")));
             }
+        }
+        if let Some(edit) = self.edit {
+            lines.push(format!(
+                "not included: times before {} that only the current schedule has, because an earlier one was in force",
+                edit.rfc3339()
+            ));
         }
         (!lines.is_empty()).then(|| lines.join("\n"))
     }
@@ -89,7 +97,7 @@ pub(super) fn select(
         .former_times(&mut ScheduleCache::default(), &candidates, format_date)
         .map_err(cannot_backfill)?;
 
-    let mut selection = Selection::default();
+    let mut selection = Selection { edit: timetable.edit_after(from), ..Selection::default() };
     for date in candidates {
         match (mode, state.date_status(job, date)) {
             (BackfillMode::All, _) => selection.dates.push(date),
@@ -174,7 +182,7 @@ mod tests {
 
     #[test]
     fn note_starts_with_the_words_that_the_cli_recognizes() {
-        let note = Selection { dates: Vec::new(), failed: 2, moved: 0 }.note().unwrap();
+        let note = Selection { failed: 2, ..Selection::default() }.note().unwrap();
         assert!(note.starts_with("not included: 2 dates"), "{note}");
     }
 

@@ -24,6 +24,9 @@ pub(super) fn resolve(
 ) -> Result<Vec<String>, Status> {
     let requested = RequestedDate::parse(text).ok_or_else(|| invalid("as_of", RequestedDate::EXPECTED))?;
 
+    let tenant = find_tenant(state, &submit.tenant)?;
+    let is_draft = state.job_named(tenant, &submit.job).is_none_or(|job| state.job(job).draft);
+
     // The submission may bring the job's schedule, or change it.
     let mut state = state.clone();
     if submit.spec.is_some() {
@@ -32,7 +35,7 @@ pub(super) fn resolve(
             return Err(rejection_status(rejection));
         }
     }
-    let Some(job) = state.job_named(find_tenant(&state, &submit.tenant)?, &submit.job) else {
+    let Some(job) = state.job_named(tenant, &submit.job) else {
         return Err(rejection_status(Rejection::UnknownJob {
             tenant: submit.tenant.clone(),
             job: submit.job.clone(),
@@ -68,15 +71,22 @@ pub(super) fn resolve(
         RunDate::Midnight(_) => notes.push(format!(
             "{name} has no scheduled time on that day, so the run is for midnight in the job's time zone, {shown}"
         )),
-        RunDate::Unscheduled { next: Some(next), .. } => notes.push(format!(
-            "{shown} is not a scheduled time of {name}, so this run does not count for the next one; to run that \
+        RunDate::Unscheduled { same_day: Some(scheduled), .. } => notes.push(format!(
+            "{shown} is not a scheduled time of {name}, so this run does not count for that day's; to run that \
              one, use --as-of {}",
-            next.rfc3339()
+            scheduled.rfc3339()
         )),
         RunDate::Unscheduled { .. } if timetable.has_schedule() => {
             notes.push(format!("{shown} is not a scheduled time of {name}"));
         }
         RunDate::Scheduled(_) | RunDate::Unscheduled { .. } => {}
+    }
+
+    if let Some(edit) = timetable.edit_after(time) {
+        notes.push(format!(
+            "{shown} follows an earlier schedule; the current one applies after {}",
+            edit.rfc3339()
+        ));
     }
 
     let spec = state.spec(state.job(job).spec);
@@ -86,6 +96,16 @@ pub(super) fn resolve(
             date: it does not satisfy backfills or change the job's health, and starts only the downstream jobs that \
             declare those parameters";
         notes.push(note.to_owned());
+    } else if time > now && matches!(date, RunDate::Scheduled(_)) {
+        // Trying a draft must not use up a time of the version that is applied later. With downstream jobs, even an
+        // ad hoc run would be recorded for its date.
+        submit.ad_hoc = is_draft && spec.schedule.is_some() && state.downstream_of(job).next().is_none();
+        let effect = if submit.ad_hoc {
+            "the job has not been applied, so this run does not replace the one that is due then"
+        } else {
+            "if this run succeeds, it replaces the one that is due then, even if the job changes in between"
+        };
+        notes.push(format!("{shown} is still ahead: {effect}"));
     }
     Ok(notes)
 }
@@ -159,13 +179,33 @@ mod tests {
         assert_eq!(time, timestamp("2026-12-20T05"));
         assert!(notes[0].contains("midnight"), "{notes:?}");
 
-        let (_, notes) = resolve_for("0 2 * * *", "2026-12-20T02:00:00Z").unwrap();
-        assert!(notes[0].ends_with("--as-of 2026-12-20T07:00:00Z"), "{notes:?}");
+        for text in ["2026-12-20T01:00", "2026-12-20T04:00", "2026-12-20T23:00"] {
+            let (_, notes) = resolve_for("0 2 * * *", text).unwrap();
+            assert!(notes[0].ends_with("--as-of 2026-12-20T07:00:00Z"), "{notes:?}");
+        }
 
         let status = resolve_for("0 * * * *", "2026-12-20").unwrap_err();
         assert!(
             status.message().contains("backfill default/load --from 2026-12-20 --until 2026-12-20"),
             "{status}"
         );
+    }
+
+    #[test]
+    fn time_that_is_still_ahead_is_replaced_with_a_warning_and_not_by_a_draft() {
+        let schedule = Some(Schedule::new(Recurrence::new(Pattern::Cron("0 2 * * *".into())), Overlap::Skip));
+        let spec = Some(Arc::new(JobSpec { schedule, ..test_job("load", vec![test_task("t", &[])]) }));
+        let request = Submit { tenant: "default".into(), job: "load".into(), spec, ..Submit::default() };
+        let check = |state: &State, ad_hoc: bool, effect: &str| {
+            let mut submit = request.clone();
+            let notes = resolve(state, &mut submit, "0d", timestamp("2027-01-01T01")).unwrap();
+            assert_eq!(submit.ad_hoc, ad_hoc);
+            assert!(notes[0].contains(effect), "{notes:?}");
+        };
+
+        let mut cluster = Cluster::new();
+        check(&cluster.state, true, "does not replace");
+        cluster.execute(Command::Submit(request.clone()));
+        check(&cluster.state, false, "it replaces");
     }
 }

@@ -13,7 +13,7 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{JobHandle, RunHandle, SpecHandle, TenantHandle};
 use berth_types::job_spec;
 use berth_types::job_spec::{JobSpec, Schedule, Values};
-use berth_types::model::{Author, Job, PastSchedule, RunCause, SpecRecord, Stopping, Timer};
+use berth_types::model::{Author, Job, OutcomeKind, PastSchedule, RunCause, SpecRecord, Stopping, Timer};
 use berth_types::time::Timestamp;
 
 use self::after::check_after;
@@ -379,10 +379,13 @@ fn replace_schedule(
     }
     hooks::end_schedule(cx, handle, old);
     let until = cx.now;
+    let is_correction = new.is_some() && !has_used_schedule(cx, handle);
     tables::jobs::update(cx.state, handle, |job| {
         job.suspended_count = job.suspended_count.filter(|_| same_count);
-        // The schedule of a draft was never in force.
-        if old_when.is_some() && old_when != new_when && !job.draft {
+        // Neither a schedule that is corrected before its first use nor that of a draft was ever in force.
+        if is_correction {
+            job.past_schedules.clear();
+        } else if old_when.is_some() && old_when != new_when && !job.draft {
             job.past_schedules.push(PastSchedule { when: old_when.cloned(), until });
         }
         // The first schedule stays, because it also covers the time before the job existed.
@@ -395,6 +398,24 @@ fn replace_schedule(
     if cx.state.job(handle).enabled && cx.state.job(handle).pause.is_none() {
         hooks::begin_schedule(cx, handle, new, cx.now);
     }
+}
+
+/// Returns true if a date in the job's history may have come from one of its schedules, even by way of a backfill.
+fn has_used_schedule(cx: &mut Change<'_>, job: JobHandle) -> bool {
+    let state = &*cx.state;
+    let had_schedule = |kind: OutcomeKind| {
+        let OutcomeKind::Run(id) = kind else { return true };
+        state.run_with_id(id).is_none_or(|run| state.spec(state.run(run).spec).schedule.is_some())
+    };
+
+    let mut reads = 0;
+    let dates = (job, Timestamp(0))..=(job, Timestamp::MAX);
+    let is_used = state.tables.outcomes().range(dates).any(|(_, outcome)| {
+        reads += 1;
+        !outcome.ad_hoc && had_schedule(outcome.kind)
+    });
+    cx.spend_on_reads(reads);
+    is_used || cx.state.job(job).evicted_until.is_some()
 }
 
 fn replace_spec(cx: &mut Change<'_>, before: SpecHandle, spec: &Arc<JobSpec>) -> SpecHandle {

@@ -50,10 +50,10 @@ pub enum RunDate {
     },
     /// The start of a day that has no scheduled time.
     Midnight(Timestamp),
-    /// An exact time that is not scheduled, and the next one that is.
+    /// An exact time that is not scheduled, and one on the same day that is, preferably the last before it.
     Unscheduled {
         time: Timestamp,
-        next: Option<Timestamp>,
+        same_day: Option<Timestamp>,
     },
 }
 
@@ -106,6 +106,13 @@ impl<'a> Timetable<'a> {
         !self.sources.is_empty()
     }
 
+    /// If `time` follows a schedule that has been replaced, returns when the current ones came into force.
+    pub fn edit_after(&self, time: Timestamp) -> Option<Timestamp> {
+        let replaced =
+            self.sources.iter().filter_map(|source| self.state.job(source.job).past_schedules.last());
+        replaced.map(|past| past.until).max().filter(|edit| time <= *edit)
+    }
+
     /// Returns the logical date of a single run. `now` decides which day is today.
     ///
     /// # Errors
@@ -119,13 +126,16 @@ impl<'a> Timetable<'a> {
     ) -> Result<RunDate, Error> {
         let (start, end) = self.requested_span(date, now, format_date).into_inner();
         if start == end {
-            // An exact time needs no schedule. The next time is only a hint, which is not worth a long search.
-            let ahead = start..=start + Millis(366 * DAY_MS);
-            let next = self.times(&mut LimitedCalendar::for_run(calendar), ahead, 1).pop();
+            // An exact time needs no schedule. The other time is only a hint, which is not worth a long search.
+            let mut calendar = LimitedCalendar::for_run(calendar);
+            let next = self.times(&mut calendar, start..=start + Millis(DAY_MS + HOUR_MS), 1).pop();
             if next == Some(start) {
                 return Ok(RunDate::Scheduled(start));
             }
-            return Ok(RunDate::Unscheduled { time: start, next });
+
+            let mut neighbors = self.last_before(&mut calendar, start).into_iter().chain(next);
+            let same_day = neighbors.find(|time| self.is_same_day(*time, start, format_date));
+            return Ok(RunDate::Unscheduled { time: start, same_day });
         }
 
         match self.requested_times(calendar, start..=end, 2)?[..] {
@@ -133,6 +143,10 @@ impl<'a> Timetable<'a> {
             [time] => match self.former_time(calendar, time, format_date)? {
                 // The current upstream jobs have no runs for the former time.
                 Some(former) if self.sources[0].job != self.job => Ok(RunDate::Moved { time, former }),
+                // In the current time zone, a run for the former time would be for another day.
+                Some(former) if !self.is_same_day(former, time, format_date) => {
+                    Ok(RunDate::Moved { time, former })
+                }
                 former => Ok(RunDate::Scheduled(former.unwrap_or(time))),
             },
             [first, ..] => Err(Error::SeveralTimes { first }),
@@ -167,6 +181,7 @@ impl<'a> Timetable<'a> {
 
     /// Maps those of `times` that the job did not have yet to the nearest time that it had on the same day, if that has
     /// succeeded. They differ after a change of `after`, here or upstream, because only past schedules are retained.
+    /// They also differ for a day that was run before the job had a schedule.
     ///
     /// # Errors
     /// Fails if the schedules take too long to evaluate.
@@ -183,10 +198,13 @@ impl<'a> Timetable<'a> {
             return Ok(moved);
         }
 
-        let margin = Millis(DAY_MS + HOUR_MS);
+        let margin = Millis(2 * DAY_MS);
         let mut calendar = LimitedCalendar::new(calendar, REQUEST_EVALUATIONS_MAX);
         let mut former = self.dates_of_scheduled_runs(first - margin..=last + margin);
-        former.retain(|date| self.times(&mut calendar, *date..=*date, 1).is_empty());
+        let mut days = self.requested_days(first - margin..=last + margin);
+        for dates in [&mut former, &mut days] {
+            dates.retain(|date| self.times(&mut calendar, *date..=*date, 1).is_empty());
+        }
         if calendar.is_exhausted() {
             return Err(Error::Unevaluable);
         }
@@ -194,9 +212,10 @@ impl<'a> Timetable<'a> {
         for time in unused {
             let neighbors = former.range(..time).next_back().into_iter().chain(former.range(time..).next());
             let nearest = neighbors
-                .filter(|date| self.day_of(**date, format_date) == self.day_of(time, format_date))
+                .filter(|date| self.is_same_day(**date, time, format_date))
                 .min_by_key(|date| date.0.abs_diff(time.0));
-            if let Some(&date) = nearest
+            let whole_day = if days.is_empty() { None } else { days.get(&self.day_of(time, format_date)) };
+            if let Some(&date) = nearest.or(whole_day)
                 && self.outcome(date).is_some_and(|outcome| outcome.succeeded)
             {
                 moved.insert(time, date);
@@ -247,6 +266,17 @@ impl<'a> Timetable<'a> {
         history
             .filter(|(_, outcome)| is_scheduled_run(self.state, outcome))
             .map(|((_, date), _)| *date)
+            .collect()
+    }
+
+    /// Returns the dates of the runs that were requested for midnight in UTC, which is what a day means without a schedule.
+    fn requested_days(&self, range: RangeInclusive<Timestamp>) -> BTreeSet<Timestamp> {
+        let history =
+            self.state.tables().outcomes().range((self.job, *range.start())..=(self.job, *range.end()));
+        history
+            .filter(|(_, outcome)| !outcome.ad_hoc && !is_scheduled_run(self.state, outcome))
+            .map(|((_, date), _)| *date)
+            .filter(|date| date.0.is_multiple_of(DAY_MS))
             .collect()
     }
 
@@ -365,6 +395,10 @@ impl<'a> Timetable<'a> {
             until = earliest + Millis(1);
         }
         None
+    }
+
+    fn is_same_day(&self, one: Timestamp, other: Timestamp, format_date: DateFormatter) -> bool {
+        self.day_of(one, format_date) == self.day_of(other, format_date)
     }
 
     /// Returns the job's day at `time`, as the start of that day in UTC.

@@ -27,6 +27,23 @@ fn run_date(cluster: &Cluster, job: JobHandle, text: &str) -> Result<RunDate, Er
     Timetable::of(&cluster.state, job).run_date(&mut ScheduleCache::default(), date, cluster.now, format_date)
 }
 
+/// Lets the job `load` succeed for a logical date.
+fn succeed_at(cluster: &mut Cluster, date: &str) {
+    let request = Submit {
+        tenant: "default".into(),
+        job: "load".into(),
+        start: Some(RequestId(1)),
+        as_of: Some(timestamp(date)),
+        ..Submit::default()
+    };
+    let Reply::Submitted { run: Some(id), .. } = cluster.execute(Command::Submit(request)) else { panic!() };
+
+    let run = cluster.state.run_with_id(id).unwrap();
+    let node = cluster.node("n1");
+    let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+    cluster.end(attempt, OK);
+}
+
 impl Jobs {
     /// Returns a job's scheduled times between two minutes, including both.
     pub(super) fn scheduled_minutes(&self, job: &str, from: u64, until: u64) -> Vec<u64> {
@@ -71,6 +88,7 @@ fn day_follows_the_schedule_and_the_zone_that_were_in_force() {
     let mut cluster = Cluster::new();
     apply_at(&mut cluster, "2026-12-05T12", "load", "");
     apply_at(&mut cluster, "2026-12-10T12", "load", &cron("0 22 * * *", NEW_YORK));
+    succeed_at(&mut cluster, "2026-12-10T03");
     apply_at(&mut cluster, "2026-12-15T12", "load", &cron("0 23 * * *", NEW_YORK));
     let job = apply_at(&mut cluster, "2026-12-20T12", "load", &cron("0 3 * * *", "Asia/Tokyo"));
 
@@ -81,6 +99,42 @@ fn day_follows_the_schedule_and_the_zone_that_were_in_force() {
         ("2026-12-22", "2026-12-21T18"),
     ] {
         assert_eq!(run_date(&cluster, job, day), Ok(RunDate::Scheduled(timestamp(expected))), "{day}");
+    }
+
+    let timetable = Timetable::of(&cluster.state, job);
+    assert_eq!(timetable.edit_after(timestamp("2026-12-01")), Some(timestamp("2026-12-20T12")));
+    assert_eq!(timetable.edit_after(timestamp("2026-12-22")), None);
+}
+
+#[test]
+fn schedule_that_was_never_used_does_not_govern_the_past() {
+    for mistake in [cron("* 2 * * *", NEW_YORK), cron("0 2 * * 1", NEW_YORK), cron("0 2 * * *", "Asia/Tokyo")]
+    {
+        let mut cluster = Cluster::new();
+        apply_at(&mut cluster, "2026-12-20T12", "load", "");
+        succeed_at(&mut cluster, "2026-12-01");
+        apply_at(&mut cluster, "2026-12-20T12:01", "load", &mistake);
+        let job = apply_at(&mut cluster, "2026-12-20T12:02", "load", &cron("0 2 * * *", NEW_YORK));
+
+        let expected = RunDate::Scheduled(timestamp("2026-12-18T07"));
+        assert_eq!(run_date(&cluster, job, "2026-12-18"), Ok(expected), "{mistake}");
+    }
+}
+
+#[test]
+fn day_that_succeeded_without_a_schedule_stays_done_in_any_zone() {
+    let former = timestamp("2026-12-18");
+    for (zone, same_day, day_before) in [
+        ("Europe/London", RunDate::Scheduled(former), "2026-12-17T22"),
+        (NEW_YORK, RunDate::Moved { time: timestamp("2026-12-19T03"), former }, "2026-12-18T03"),
+    ] {
+        let mut cluster = Cluster::new();
+        apply_at(&mut cluster, "2026-12-20T12", "load", "");
+        succeed_at(&mut cluster, "2026-12-18");
+        let job = apply_at(&mut cluster, "2026-12-20T12:01", "load", &cron("0 22 * * *", zone));
+
+        assert_eq!(run_date(&cluster, job, "2026-12-18"), Ok(same_day));
+        assert_eq!(run_date(&cluster, job, "2026-12-17"), Ok(RunDate::Scheduled(timestamp(day_before))));
     }
 }
 
@@ -166,6 +220,7 @@ fn moving_a_daily_time_across_the_present_is_noticed() {
     {
         let mut cluster = Cluster::new();
         apply_at(&mut cluster, "2026-12-10T12", "load", &cron(&format!("0 {old} * * *"), NEW_YORK));
+        succeed_at(&mut cluster, if old == "2" { "2026-12-10T07" } else { "2026-12-10T08" });
         let job =
             apply_at(&mut cluster, "2026-12-20T07:30", "load", &cron(&format!("0 {new} * * *"), NEW_YORK));
         let found =

@@ -262,9 +262,19 @@ impl Checker {
             // Beyond this, the job no longer retains every schedule.
             Action::Redefine(_) if self.model.definitions.len() >= 10 => {}
             Action::Redefine(definition) => {
-                let current = self.jobs.cluster.state.spec_of(self.jobs.handle("other"));
+                let other = self.jobs.handle("other");
+                let state = &self.jobs.cluster.state;
+                let is_used = state
+                    .tables()
+                    .outcomes()
+                    .iter()
+                    .any(|((job, _), outcome)| *job == other && !outcome.ad_hoc);
+                let current = state.spec_of(other);
                 self.jobs.apply(definition.apply_to(current));
-                self.model.definitions.push((self.jobs.cluster.now, definition));
+
+                // Until a date has been run or skipped, an edit also applies to the past.
+                let since = if is_used { self.jobs.cluster.now } else { Timestamp(0) };
+                self.model.definitions.push((since, definition));
             }
             Action::Holiday(is_holiday) => {
                 self.model.is_holiday = is_holiday;
