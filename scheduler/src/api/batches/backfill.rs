@@ -36,6 +36,8 @@ pub(super) struct Selection {
     failed: u32,
     /// The number of dates that were left out because their day has succeeded under former triggers.
     moved: u32,
+    /// The commands for the dates that were left out because they failed with other values than the defaults.
+    reruns: Vec<String>,
     /// When the current schedule came into force, if the range begins before that.
     edit: Option<Timestamp>,
 }
@@ -52,6 +54,12 @@ impl Selection {
             if count > 0 {
                 lines.push(format!("not included: {} {reason}", pluralize(count, "date")));
             }
+        }
+        if let Some(command) = self.reruns.first() {
+            lines.push(format!(
+                "not included: {} whose run failed with other parameters than the defaults; start with `{command}`",
+                pluralize(self.reruns.len() as u64, "date")
+            ));
         }
         if let Some(edit) = self.edit {
             lines.push(format!(
@@ -99,6 +107,14 @@ pub(super) fn select(
 
     let mut selection = Selection { edit: timetable.edit_after(from), ..Selection::default() };
     for date in candidates {
+        // A backfill runs the defaults, whose success would hide this failure.
+        if mode != BackfillMode::All
+            && let Some(command) = state.command_for_failed_values(job, date)
+        {
+            selection.reruns.push(command);
+            continue;
+        }
+
         match (mode, state.date_status(job, date)) {
             (BackfillMode::All, _) => selection.dates.push(date),
             _ if state.is_backfilled(job, date, request.no_downstream) => {}

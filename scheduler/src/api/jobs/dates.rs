@@ -1,5 +1,7 @@
 //! Chooses the logical date of a manual run, and explains what the run does not count for.
 
+use std::collections::BTreeSet;
+
 use berth_calendar::{ScheduleCache, format_date};
 use berth_proto::v1::ErrorCode;
 use berth_state::State;
@@ -141,13 +143,17 @@ pub(super) fn notes_for_ad_hoc_run(state: &State, job: JobHandle) -> Vec<String>
     failures.map(|failure| format!("this run does not replace an earlier one: {failure}")).collect()
 }
 
-/// Names the failed dates of upstream jobs that keep a job from running.
+/// Names the failed or missing runs of upstream jobs that keep a job from running.
 pub(super) fn upstream_failures(state: &State, job: JobHandle) -> Vec<String> {
     let record = state.job(job);
     let names = state.spec(record.spec).after.iter().flat_map(|after| &after.jobs);
-    names
-        .filter_map(|name| state.describe_upstream_failure(job, state.job_named(record.tenant, name)?))
-        .collect()
+
+    let mut lines = BTreeSet::new();
+    for upstream in names.filter_map(|name| state.job_named(record.tenant, name)) {
+        lines.extend(state.describe_upstream_failure(job, upstream));
+        lines.extend(state.describe_open_join(job, upstream));
+    }
+    Vec::from_iter(lines)
 }
 
 #[cfg(test)]

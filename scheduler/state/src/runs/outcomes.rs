@@ -96,6 +96,14 @@ impl State {
         Some(format!("job {name} needs the run of {failed} for {date}, which has failed; run `{remedy}`"))
     }
 
+    /// If a date has failed with other values than the defaults, returns the command that repeats that run.
+    pub fn command_for_failed_values(&self, job: JobHandle, date: Timestamp) -> Option<String> {
+        let outcome = self.tables.outcomes().get(&(job, date))?;
+        let has_failed = matches!(status_of(self, Some(outcome)), DateStatus::Failed(_));
+        (has_failed && outcome.params_key != ParamsKey::DEFAULTS)
+            .then(|| run_command(&self.job(job).name, date, values_of(self, job, outcome)))
+    }
+
     /// Returns true if a backfill has nothing to do for a date. If only the job's downstream jobs lack a run, the backfill
     /// still requests one, which admission skips and which then triggers them.
     pub fn is_backfilled(&self, job: JobHandle, date: Timestamp, no_downstream: bool) -> bool {

@@ -1,14 +1,15 @@
 //! Describes why a run or a backfill is waiting, and what would let it continue.
 
-use berth_types::job_spec::RunLimit;
-use berth_types::model::{BatchState, DateState, Interval, Run, RunCause};
+use berth_types::job_spec::{RunLimit, Values};
+use berth_types::model::{BatchState, DateState, Interval, ParamsKey, Run, RunCause};
 use berth_types::reason::WaitReason;
 use berth_types::time::Timestamp;
 
 use super::past::describe_past;
 use super::{Admission, Hold, queue_head, required_dates, required_upstream, run_shortage, unmet_dates};
 use crate::State;
-use crate::runs::outcomes::DateStatus;
+use crate::runs::outcomes::join::{inherit, input_of, values_of};
+use crate::runs::outcomes::{DateStatus, run_command};
 use crate::runs::semaphores::describe_shortage;
 
 /// Maximum number of upstream dates listed in an explanation.
@@ -120,12 +121,14 @@ fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String
         })
         .map(|(date, _)| *date);
     if let Some(first) = absent.next() {
-        let first = first.rfc3339();
+        let values = upstream_values(state, run, name, first);
         text += &match absent.next_back().map(Timestamp::rfc3339) {
-            Some(last) => {
+            // A backfill can only run the defaults.
+            Some(last) if values.is_none() => {
+                let first = first.rfc3339();
                 format!("; run `berth job backfill {name} --from {first} --until {last} --mode failed`")
             }
-            None => format!("; run `berth job run {name} --as-of {first}`"),
+            Some(_) | None => format!("; run `{}`", run_command(name, first, values.as_ref())),
         };
     } else if tasks.is_empty() && unmet.iter().any(|(_, status)| *status == DateStatus::Succeeded) {
         text += &format!("; run `berth repair {name} --stale`");
@@ -134,4 +137,18 @@ fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String
         text += "; to start without it, cancel this run and use `--force`";
     }
     Some(text)
+}
+
+/// Returns the values with which an upstream job has to succeed for a waiting run, or `None` for its defaults.
+fn upstream_values(state: &State, run: &Run, name: &str, date: Timestamp) -> Option<Values> {
+    let upstream = state.job_named(state.job(run.job).tenant, name)?;
+    let given = match input_of(state, run, upstream, date, &mut 0) {
+        Some(input) => values_of(state, upstream, input),
+        None => run.params.as_deref(),
+    };
+
+    let mut values = Values::new();
+    inherit(state, upstream, given, &mut values);
+    let key = ParamsKey::of(state.spec(state.job(upstream).spec), Some(&values));
+    (key != ParamsKey::DEFAULTS).then_some(values)
 }

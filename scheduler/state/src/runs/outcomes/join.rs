@@ -5,7 +5,9 @@ use berth_types::job_spec::{EVENTS_PARAM, JobSpec, UpstreamJobs, Values};
 use berth_types::model::{Outcome, OutcomeKind, ParamsKey, Run, RunCause};
 use berth_types::time::Timestamp;
 
-use super::{has_succeeded, is_dated_variant, is_done, outcome_for, params_key};
+use super::{
+    RECENT_DATES_MAX, has_succeeded, is_dated_variant, is_done, outcome_for, params_key, run_command,
+};
 use crate::State;
 use crate::runs::run::params::{inheritable, value_reads};
 
@@ -158,6 +160,68 @@ pub(crate) fn join_by_date(
     runs.dedup_by(|one, other| one.values == other.values);
     *reads += runs.iter().map(|run| value_reads(Some(&run.values))).sum::<usize>();
     Some(runs)
+}
+
+impl State {
+    /// Names a recent date and values for which `upstream` has succeeded, while another upstream job of `job` has not run.
+    pub fn describe_open_join(&self, job: JobHandle, upstream: JobHandle) -> Option<String> {
+        let record = self.job(job);
+        let spec: &JobSpec = self.spec(record.spec);
+        let after = spec.after.as_ref().filter(|after| after.joins_by_date())?;
+        let names = shared_params(self, spec, upstream);
+        let tasks = after.tasks_of(&self.job(upstream).name);
+
+        let mut reads = 0;
+        for (date, outcome) in recent_outcomes(self, upstream) {
+            let member = Arguments::of_outcome(self, upstream, outcome);
+            let key = member.key_of(&names);
+            let is_partial = outcome.variant && key != outcome.params_key;
+            if key == ParamsKey::DEFAULTS
+                || is_partial
+                || outcome.ad_hoc
+                || !has_succeeded(self, outcome, tasks)
+            {
+                continue;
+            }
+
+            let mut values = Values::new();
+            inherit(self, job, member.given, &mut values);
+            if outcome_for(self, job, date, ParamsKey::of(spec, Some(&values))).is_some() {
+                continue;
+            }
+
+            for name in &after.jobs {
+                let partner = self.job_named(record.tenant, name)?;
+                let shared = shared_params(self, spec, partner);
+                let wanted = Wanted { names: &shared, given: Some(&values), members: &[member] };
+                if matching_outcomes(self, partner, date, &wanted, &mut reads).is_empty() {
+                    let mut lacking = Values::new();
+                    inherit(self, partner, Some(&values), &mut lacking);
+                    let command = run_command(name, date, Some(&lacking));
+                    return Some(format!(
+                        "job {} still needs a matching run of {name}; run `{command}`",
+                        record.name
+                    ));
+                }
+                if reads > JOIN_READS_MAX {
+                    return None;
+                }
+            }
+        }
+        None
+    }
+}
+
+/// Returns the latest outcomes of a job for any values, starting with those that stand for their dates.
+fn recent_outcomes(state: &State, job: JobHandle) -> Vec<(Timestamp, &Outcome)> {
+    let first = (job, Timestamp(0));
+    let last = (job, Timestamp::MAX);
+    let main = state.tables.outcomes().range(first..=last);
+    let others = state.tables.other_outcomes().range((first, ParamsKey::DEFAULTS)..=(last, ParamsKey::MAX));
+
+    let main = main.rev().take(RECENT_DATES_MAX).map(|(&(_, date), outcome)| (date, outcome));
+    let others = others.rev().take(RECENT_DATES_MAX).map(|(&((_, date), _), outcome)| (date, outcome));
+    main.chain(others).collect()
 }
 
 /// Returns the key under which `join: latest` collects a success: that of its values for the parameters that `job` and

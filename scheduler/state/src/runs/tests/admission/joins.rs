@@ -43,6 +43,28 @@ fn only_runs_with_equal_parameters_are_joined() {
 }
 
 #[test]
+fn remedies_name_the_values_that_are_lacking() {
+    const COMMAND: &str = "berth job run b --as-of 1970-01-01T00:01:00Z -p customer='y'";
+    let join = per_customer("c", "after: [a, b]", "all");
+    let mut jobs = Jobs::new([per_customer("a", "", "all"), per_customer("b", "", "all"), join]);
+    let [a, b, c] = ["a", "b", "c"].map(|name| jobs.handle(name));
+    jobs.succeed_for("a", "y");
+    jobs.succeed_for("a", "x");
+    jobs.succeed_for("b", "x");
+    assert!(jobs.cluster.state.describe_open_join(c, a).unwrap().contains(COMMAND));
+    assert_eq!(jobs.cluster.state.describe_open_join(c, b), None);
+    assert_eq!(jobs.cluster.state.command_for_failed_values(b, Timestamp(MINUTE)), None);
+
+    jobs.start_for("c", "y", 1);
+    assert!(jobs.why("c").contains(COMMAND));
+
+    let run = jobs.start_for("b", "y", 1);
+    jobs.end(run, BAD);
+    assert!(jobs.why("c").contains(COMMAND));
+    assert_eq!(jobs.cluster.state.command_for_failed_values(b, Timestamp(MINUTE)).as_deref(), Some(COMMAND));
+}
+
+#[test]
 fn outcomes_for_other_parameters_are_bounded_and_deleted_with_their_job() {
     let mut jobs = Jobs::new([per_customer("a", "", "all")]);
     jobs.cluster.state.limits.outcomes_per_upstream_job = 2;
