@@ -95,6 +95,12 @@ impl Logs {
             }
         }
         let run = named.into_run(&client).await?;
+        if !self.follow
+            && let Some(failure) = explain_skip(&run)
+        {
+            return Err(failure);
+        }
+
         (self.task, self.index) =
             task_name::resolve(&client, &run.id, self.task.as_deref(), self.index).await?;
         if run.compacted {
@@ -248,5 +254,36 @@ impl Logs {
         let escapes = !self.raw && std::io::stdout().is_terminal();
         let printer = Printer::new(session.output, escapes, task, index);
         if self.timestamps { printer.with_timestamps() } else { printer }
+    }
+}
+
+/// Returns an error that says why a run was skipped, if it was.
+fn explain_skip(run: &RunView) -> Option<Failure> {
+    let reason = run.reason.as_ref().filter(|reason| labels::reason_kind(reason) == "skipped")?;
+    let message = format!("run {} has no logs: {}", labels::short_id(&run.id), labels::reason(Some(reason)));
+    let help = format!("choose another run from `berth job history {}/{}`", run.tenant, run.job);
+    Some(Failure::new(Exit::NotFound, Code::LogsUnavailable, message).help(help))
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_client::api::end_reason::Kind;
+    use berth_client::api::{EndReason, SkipReason};
+
+    use super::*;
+
+    #[test]
+    fn skipped_run_is_explained() {
+        let ended = |kind: Kind| RunView {
+            id: "a".repeat(32),
+            reason: Some(EndReason {
+                kind: kind.into(),
+                skip: SkipReason::AlreadySucceeded.into(),
+                ..EndReason::default()
+            }),
+            ..RunView::default()
+        };
+        assert!(explain_skip(&ended(Kind::Skipped)).unwrap().summary().contains("skipped"));
+        assert!(explain_skip(&ended(Kind::Succeeded)).is_none());
     }
 }
