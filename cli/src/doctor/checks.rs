@@ -69,7 +69,7 @@ fn unhealthy_jobs(jobs: &[JobView], findings: &mut Vec<Finding>) {
         let finding = if status == "stalled" {
             Finding::problem("job_stalled", text, "follow docs/alerts/BerthJobStalled.md")
         } else {
-            Finding::note("job_blocked", text, "get the upstream job running, or pause the jobs after it")
+            Finding::note("job_blocked", text, "fix the upstream jobs, or pause the jobs after them")
         };
         findings.push(finding.with_cause(cause));
     }

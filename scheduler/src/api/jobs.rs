@@ -8,6 +8,7 @@ mod versions;
 
 use std::sync::Arc;
 
+use berth_calendar::SearchBudget;
 use berth_proto::convert::job_spec;
 use berth_proto::convert::status::from_invalid;
 use berth_proto::v1::jobs_server::Jobs;
@@ -176,7 +177,8 @@ impl Jobs for Api {
         let view = admitted.read(request.stale_ok).await?;
         let handle = find_job(&view.state, admitted.scope(), &request.job)?;
         let clamp = |requested: u32, max: usize| usize::try_from(requested).unwrap_or(max).min(max);
-        let mut job = render::job(&view.state, handle, clamp(request.runs, RUNS_MAX), request.with_spec);
+        let runs = clamp(request.runs, RUNS_MAX);
+        let mut job = render::job(&view.state, handle, runs, request.with_spec, &mut SearchBudget::default());
         job.outcomes = render::outcomes(&view.state, handle, clamp(request.outcomes, OUTCOMES_MAX));
         job.batches = render::latest_batches(&view.state, handle);
         job.next_ms = render::next_scheduled_times(&view.state, handle);

@@ -21,7 +21,7 @@ pub(super) fn size(requested: u32) -> usize {
 pub(super) fn paginate<T, R: Message>(
     items: impl Iterator<Item = T>,
     size: usize,
-    render: impl Fn(&T) -> R,
+    mut render: impl FnMut(&T) -> R,
     token: impl Fn(&T) -> String,
 ) -> (Vec<R>, String) {
     let mut page = Vec::new();
@@ -44,7 +44,7 @@ pub(super) fn paginate<T, R: Message>(
 pub(super) fn first_page<T, R: Message>(
     items: impl Iterator<Item = T>,
     size: usize,
-    render: impl Fn(&T) -> R,
+    render: impl FnMut(&T) -> R,
 ) -> Vec<R> {
     paginate(items, size, render, |_| String::new()).0
 }

@@ -3,7 +3,7 @@
 
 pub(crate) mod data;
 mod references;
-mod upstream;
+pub(crate) mod upstream;
 mod schedule;
 pub(crate) mod services;
 mod stuck_runs;

@@ -2,6 +2,7 @@
 
 use std::collections::BinaryHeap;
 
+use berth_calendar::SearchBudget;
 use berth_proto::v1;
 use berth_state::State;
 use berth_state::health::Health;
@@ -11,6 +12,7 @@ use tonic::Status;
 
 use crate::api::{error_status, pagination, render};
 use crate::auth::Scope;
+use crate::raft_log::admission::upstream::job_health;
 
 /// Maximum number of runs returned with each job.
 pub(super) const RUNS_MAX: u32 = 20;
@@ -22,6 +24,7 @@ pub(in crate::api) fn list(
     request: &v1::ListJobsRequest,
     selector: Option<&Selector>,
 ) -> (Vec<v1::JobView>, String) {
+    let mut filter_budget = SearchBudget::default();
     let jobs = jobs_from(state, scope, &request.page_token).filter(|handle| {
         let job = state.job(*handle);
         job.name.contains(&request.name_contains)
@@ -29,11 +32,15 @@ pub(in crate::api) fn list(
                 || job.source.as_ref().is_some_and(|source| source.repository == request.repository))
             && (request.with_services || state.service(*handle).is_none())
             && (!request.failing_only || job.failing.is_some())
-            && (!request.unhealthy_only || state.job_health(*handle).is_some_and(Health::needs_attention))
+            && (!request.unhealthy_only
+                || job_health(state, *handle, &mut filter_budget).is_some_and(Health::needs_attention))
             && is_selected(state, selector, *handle)
     });
+
+    let mut view_budget = SearchBudget::default();
+    let runs = request.runs.clamp(1, RUNS_MAX) as usize;
     let size = pagination::size(request.page_size);
-    let view = |job: &JobHandle| render::job(state, *job, request.runs.clamp(1, RUNS_MAX) as usize, false);
+    let view = |job: &JobHandle| render::job(state, *job, runs, false, &mut view_budget);
     if request.firing_next {
         return (
             pagination::first_page(firing_next(state, jobs, size).into_iter(), size, view),

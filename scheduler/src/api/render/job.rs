@@ -1,4 +1,4 @@
-use berth_calendar::CompiledSchedule;
+use berth_calendar::{CompiledSchedule, SearchBudget};
 use berth_proto::convert::ProtoEnum;
 use berth_proto::convert::job_spec;
 use berth_proto::v1;
@@ -12,12 +12,19 @@ use super::found_run;
 use crate::api::pagination;
 use crate::api::runs::list::{self, Cursor, RunFilter};
 use crate::auth::Scope;
+use crate::raft_log::admission::upstream::job_health;
 
 /// Number of upcoming scheduled times returned with a job.
 const NEXT_SHOWN: usize = 5;
 
-/// Renders a job with its latest `runs` runs, and optionally its spec.
-pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_spec: bool) -> v1::JobView {
+/// Renders a job with its latest `runs` runs, and optionally its spec. The jobs of one reply share `budget`.
+pub(in crate::api) fn job(
+    state: &State,
+    handle: JobHandle,
+    runs: usize,
+    with_spec: bool,
+    budget: &mut SearchBudget,
+) -> v1::JobView {
     let job = state.job(handle);
     let spec = state.spec(job.spec);
     v1::JobView {
@@ -58,7 +65,7 @@ pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_sp
             runs: failing.runs.into(),
             first_run: failing.first.to_string(),
         }),
-        health: state.job_health(handle).map(|health| v1::JobHealthView {
+        health: job_health(state, handle, budget).map(|health| v1::JobHealthView {
             status: health.as_str().to_owned(),
             text: health.describe(state),
         }),

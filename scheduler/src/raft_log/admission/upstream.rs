@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_calendar::{CompiledSchedule, SearchBudget};
 use berth_proto::v1::{FieldViolation, Severity};
 use berth_state::State;
+use berth_state::health::Health;
 use berth_types::code::Code;
 use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::job_spec::{JobSpec, JobTriggers, Schedule, UpstreamJobs, UpstreamResult};
@@ -32,7 +33,8 @@ pub(super) fn warnings(
     let spec: &JobTriggers = changed.get(spec.name.as_str()).copied().unwrap_or(&from_spec);
     changed.insert(spec.name.as_str(), spec);
 
-    let mut graph = Graph { state, tenant, changed, now, budget: SearchBudget::default() };
+    let mut budget = SearchBudget::default();
+    let mut graph = Graph { state, tenant, changed, now, budget: &mut budget };
     let mut warnings = Vec::new();
     let mut warn = |path: &str, message: String, help: &str| {
         warnings.push(violation(path.into(), Code::ScheduleRange, message, help, Severity::Warning));
@@ -97,6 +99,14 @@ pub(super) fn warnings(
     warnings
 }
 
+/// Returns a job's health, including a join that can never match. Once `budget` is exhausted, such a join is reported
+/// only when it has stalled.
+pub(crate) fn job_health(state: &State, handle: JobHandle, budget: &mut SearchBudget) -> Option<Health> {
+    let job = state.job(handle);
+    let mut graph = Graph { state, tenant: job.tenant, changed: BTreeMap::new(), now: state.time(), budget };
+    state.job_health(handle, || graph.find_conflict(&job.name).is_some())
+}
+
 /// Returns a job's direct and indirect downstream jobs, up to a limit.
 fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> {
     let mut found = BTreeSet::new();
@@ -115,7 +125,7 @@ struct Graph<'a> {
     tenant: TenantHandle,
     changed: BTreeMap<&'a str, &'a JobTriggers>,
     now: Timestamp,
-    budget: SearchBudget,
+    budget: &'a mut SearchBudget,
 }
 
 /// The triggers of a job in a [`Graph`], whether it is registered or about to change.
@@ -188,7 +198,7 @@ impl<'a> Graph<'a> {
             }
         }
 
-        if share_scheduled_time(&plans, self.now, &mut self.budget)? {
+        if share_scheduled_time(&plans, self.now, self.budget)? {
             return None;
         }
         Some(format!("upstream jobs {} have no scheduled time in common", sources.join(" and ")))
@@ -256,6 +266,24 @@ mod tests {
             let batch = specs.each_ref().map(JobTriggers::from);
             let counts = specs.map(|spec| warnings(&cluster.state, tenant, &spec, &batch, cluster.now).len());
             assert_eq!(counts, expected, "{jobs:?}");
+        }
+    }
+
+    #[test]
+    fn join_is_blocked_while_its_schedules_are_disjoint() {
+        let mut cluster = Cluster::new();
+        for (name, trigger) in [("a", AT_THREE), ("b", AT_THREE), ("join", "after: [a, b]")] {
+            cluster.execute(submit(job(name, trigger), None));
+        }
+        let tenant = cluster.state.tenant_named("default").unwrap();
+        let join = cluster.state.job_named(tenant, "join").unwrap();
+
+        for (trigger, expected) in [
+            ("schedule: { cron: '30 2 * * *' }", Some(Health::Disjoint)),
+            ("schedule: { cron: '0 3 1 * *' }", None),
+        ] {
+            cluster.execute(submit(job("a", trigger), None));
+            assert_eq!(job_health(&cluster.state, join, &mut SearchBudget::default()), expected, "{trigger}");
         }
     }
 

@@ -25,6 +25,8 @@ pub enum Health {
     Stalled(Stall),
     /// Nothing triggers the job, because of a direct or indirect upstream job.
     Blocked(IdleJob),
+    /// Nothing triggers the job, because the schedules of the jobs that it joins have no time in common.
+    Disjoint,
     /// The schedule that drives the job, which belongs to the given job, has no times left.
     Ended(JobHandle),
 }
@@ -61,7 +63,9 @@ pub enum IdleReason {
 
 impl State {
     /// Returns why a job has stopped running, or `None` if it is healthy, paused, stopped or a draft.
-    pub fn job_health(&self, job: JobHandle) -> Option<Health> {
+    ///
+    /// The state machine cannot evaluate schedules, so `is_disjoint` decides on [`Health::Disjoint`].
+    pub fn job_health(&self, job: JobHandle, is_disjoint: impl FnOnce() -> bool) -> Option<Health> {
         if !is_expected_to_run(self, job) {
             return None;
         }
@@ -70,6 +74,9 @@ impl State {
         }
         if has_schedule_ended(self, job) {
             return Some(Health::Ended(job));
+        }
+        if is_disjoint() {
+            return Some(Health::Disjoint);
         }
 
         let idle = find_idle_ancestor(self, job)?;
@@ -99,7 +106,7 @@ impl Health {
     pub fn as_str(self) -> &'static str {
         match self {
             Health::Stalled(_) => "stalled",
-            Health::Blocked(_) => "blocked",
+            Health::Blocked(_) | Health::Disjoint => "blocked",
             Health::Ended(_) => "ended",
         }
     }
@@ -114,6 +121,10 @@ impl Health {
         match self {
             Health::Stalled(stall) => stall.describe(state),
             Health::Blocked(idle) => idle.describe(state),
+            Health::Disjoint => {
+                "its upstream jobs have no scheduled time in common; align their schedules, or set `join: latest`"
+                    .to_owned()
+            }
             Health::Ended(job) => format!("the schedule of job {} has no times left", state.job(job).name),
         }
     }

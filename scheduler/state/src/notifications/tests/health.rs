@@ -85,7 +85,7 @@ impl Jobs {
     }
 
     fn status(&self, name: &str) -> &'static str {
-        self.cluster.state.job_health(self.handle(name)).map_or("healthy", Health::as_str)
+        self.cluster.state.job_health(self.handle(name), || false).map_or("healthy", Health::as_str)
     }
 
     /// Returns the job and the trigger of each notification.
@@ -117,7 +117,7 @@ fn first_run_is_reported_at_its_third_skip_until_it_is_cancelled() {
 
     jobs.minutes(1);
     let state = &jobs.cluster.state;
-    let text = state.job_health(jobs.handle("a")).unwrap().describe(state);
+    let text = state.job_health(jobs.handle("a"), || false).unwrap().describe(state);
     assert!(text.contains(&format!("berth run cancel {}", state.run(jobs.running("a")[0]).id)), "{text}");
 
     // Neither a new schedule nor a pause removes the run that is in the way.
