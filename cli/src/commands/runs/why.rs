@@ -98,21 +98,26 @@ impl Why {
                 .map_or(": no tasks are waiting".to_owned(), |task| format!(": {task} is not waiting")),
             (None, false) => String::new(),
         };
-        let job_waits = match Box::pin(client.job(&run.tenant, &run.job, 0)).await {
-            Ok(job) if run.reason.is_some() => Box::pin(describe_job_waits(&client, &job)).await,
-            Ok(job) => describe_health(&job),
-            Err(_) => String::new(),
-        };
+
+        let mut health = String::new();
+        let mut job_waits = String::new();
+        if let Ok(job) = Box::pin(client.job(&run.tenant, &run.job, 0)).await {
+            health = describe_health(&job);
+            if run.reason.is_some() {
+                job_waits = Box::pin(describe_job_waits(&client, &job)).await;
+            }
+        }
+
         let text = || {
             format!(
-                "run {} of {}/{}{state}\n{decided}{job_waits}{disconnected}{}{warnings}",
+                "{health}run {} of {}/{}{state}\n{decided}{job_waits}{disconnected}{}{warnings}",
                 labels::short_id(&run.id),
                 run.tenant,
                 run.job,
                 view::why::why(&why)
             )
         };
-        session.output.data(text, || to_json(&why, &job_waits))
+        session.output.data(text, || to_json(&why, &format!("{health}{job_waits}")))
     }
 
     /// Resolves `a/b` as job `b` of tenant `a`, or failing that, as task `b` of the run or job `a`.
@@ -144,7 +149,8 @@ fn to_json(why: &WhyReply, job_waits: &str) -> Value {
 /// waiting for anything.
 async fn describe_wait_for_first_run(client: &Client, tenant: &str, job: &str) -> Option<String> {
     let job = client.job(tenant, job, 1).await.ok().filter(|job| job.runs.is_empty())?;
-    let mut text = describe_job_waits(client, &job).await;
+    let mut text = describe_health(&job);
+    text += &describe_job_waits(client, &job).await;
     if let Some(next) = job.next_fire_ms.filter(|_| job.enabled && job.pause.is_none()) {
         text += &format!("the next scheduled time is {}\n", units::timestamp(next));
     }
@@ -158,14 +164,14 @@ fn describe_health(job: &JobView) -> String {
     format!("the job {verb} {}: {}\n", escape(&health.status), escape(&health.text))
 }
 
-/// Describes the waits of a job that do not belong to a run, one per line: it is stopped, paused or unhealthy, or it has
+/// Describes the waits of a job that do not belong to a run, one per line: it is stopped or paused, or it has
 /// queued events, unfinished batches, upstream jobs or stale data. Request errors are ignored.
 async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
     let JobView { tenant, name: job, spec, .. } = job_view;
     let mut text = match (job_view.enabled, &job_view.pause) {
         (false, _) => "the job is stopped; run `berth job resume` to start it again\n".to_owned(),
         (true, Some(_)) => format!("the job is paused; run `berth job resume {tenant}/{job}` to resume it\n"),
-        (true, None) => describe_health(job_view),
+        (true, None) => String::new(),
     };
     if job_view.triggers_inactive {
         text += &format!("{TRIGGERS_INACTIVE}\n");

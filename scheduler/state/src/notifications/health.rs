@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::job_spec::UpstreamResult;
 use berth_types::model::{MissCause, Run, RunState, RunWait};
+use berth_types::name::pluralize;
 use berth_types::time::Timestamp;
 
 use crate::State;
@@ -179,10 +180,21 @@ impl IdleJob {
 fn describe_unfinished(state: &State, run: &Run) -> String {
     let id = run.id;
     let since = Timestamp(requested_at(run).0 / 1000 * 1000).rfc3339();
+
+    // The times that are caught up after an outage count as one, so this is a lower bound.
+    let skips = match state.job(run.job).misses.as_ref().map_or(0, |misses| misses.overlaps) {
+        0 => String::new(),
+        count => format!(", and the job has skipped at least {}", pluralize(count, "scheduled time")),
+    };
+
     if has_started_tasks(state, run) {
-        return format!("run {id} from {since} has not finished; if it hangs, run `berth run cancel {id}`");
+        return format!(
+            "run {id} from {since} has not finished{skips}; if it hangs, run `berth run cancel {id}`"
+        );
     }
-    format!("run {id} from {since} has not started; see `berth why {id}`, or run `berth run cancel {id}`")
+    format!(
+        "run {id} from {since} has not started{skips}; see `berth why {id}`, or run `berth run cancel {id}`"
+    )
 }
 
 pub(super) fn is_expected_to_run(state: &State, job: JobHandle) -> bool {

@@ -156,7 +156,11 @@ fn stalled_job_is_reported_everywhere() {
             format!("berth run cancel {}", event["data"]["run"].as_str().context("no run is named")?);
 
         check_output(&cluster.berth(&["job", "list"])?, 0, &["stalled"])?;
-        check_output(&cluster.berth(&["why", "stuck"])?, 0, &["the job is stalled", cancel.as_str()])?;
+        check_output(
+            &cluster.berth(&["why", "stuck"])?,
+            0,
+            &["the job is stalled", cancel.as_str(), "`\nrun "],
+        )?;
         check_output(&cluster.berth(&["operator", "doctor"])?, 11, &["stalled: job default/stuck"])?;
         ensure!(client.metrics().await?.contains("berth_scheduler_stalled_jobs 1"));
         Ok(())

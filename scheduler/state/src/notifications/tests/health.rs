@@ -119,6 +119,7 @@ fn first_run_is_reported_at_its_third_skip_until_it_is_cancelled() {
     let state = &jobs.cluster.state;
     let text = state.job_health(jobs.handle("a"), || false).unwrap().describe(state);
     assert!(text.contains(&format!("berth run cancel {}", state.run(jobs.running("a")[0]).id)), "{text}");
+    assert!(text.contains("skipped at least 3 scheduled times"), "{text}");
 
     // Neither a new schedule nor a pause removes the run that is in the way.
     jobs.apply(scheduled("a", 2, Overlap::Skip));
