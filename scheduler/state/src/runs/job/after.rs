@@ -30,11 +30,16 @@ pub(super) fn check_after(
         .map_or(Ok(()), |error| Err(Rejection::Invalid(error)))
 }
 
+/// Returns the downstream jobs that need this job. An idle draft does not, and is validated again when it is applied.
+pub(in crate::runs) fn dependents_of(state: &State, job: JobHandle) -> impl Iterator<Item = JobHandle> + '_ {
+    state.downstream_of(job).filter(move |downstream| {
+        !state.job(*downstream).draft || state.index.active_runs_of(*downstream).next().is_some()
+    })
+}
+
 /// Rejects deletion of a job that has downstream jobs.
 pub(super) fn check_no_downstream_jobs(cx: &Change<'_>, handle: JobHandle) -> Result<(), Rejection> {
-    let downstream_jobs: Vec<String> = cx
-        .state
-        .downstream_of(handle)
+    let downstream_jobs: Vec<String> = dependents_of(cx.state, handle)
         .take(LISTED_JOBS_MAX)
         .map(|downstream| format!("`{}`", cx.state.job(downstream).name))
         .collect();
@@ -95,7 +100,7 @@ pub fn find_broken_callers<'a>(
 
 /// Returns an error message if a new version of a job lacks a task that a downstream job depends on.
 pub fn find_removed_task(state: &State, job: JobHandle, spec: &JobSpec) -> Option<String> {
-    state.downstream_of(job).find_map(|downstream| {
+    dependents_of(state, job).find_map(|downstream| {
         let task = missing_task(spec, required_tasks(state, job, downstream))?;
         let name = &state.job(downstream).name;
         Some(format!("job `{name}` would never run again without task `{task}`; change its `after` first"))
@@ -178,10 +183,14 @@ pub fn find_after_error(state: &State, tenant: TenantHandle, spec: &JobSpec) -> 
             ));
         }
     }
-    // Only new dependencies of a job that has downstream jobs can close a cycle.
-    let job = state.job_named(tenant, &spec.name)?;
-    let before = state.spec(state.job(job).spec).after.as_ref().map_or(&[][..], |after| &after.jobs);
-    if state.downstream_of(job).next().is_none() || after.jobs.iter().all(|name| before.contains(name)) {
+    // Only new dependencies of a job that has downstream jobs can close a cycle. Even a new job can have some,
+    // because a draft may name a job that was deleted.
+    let edge = |downstream| (tenant, spec.name.clone(), JobHandle(downstream));
+    let has_downstream = state.index.downstream().range(edge(0)..=edge(u64::MAX)).next().is_some();
+    let existing = state.job_named(tenant, &spec.name);
+    let old_after = existing.and_then(|job| state.spec(state.job(job).spec).after.as_ref());
+    let before = old_after.map_or(&[][..], |after| &after.jobs);
+    if !has_downstream || after.jobs.iter().all(|name| before.contains(name)) {
         return None;
     }
     find_cycle(state, tenant, &spec.name, after).map(|message| (0, message))

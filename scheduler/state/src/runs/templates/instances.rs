@@ -15,7 +15,7 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::{Action, next_instance_action, next_instance_name};
 use crate::State;
-use crate::runs::job::after::check_not_called;
+use crate::runs::job::after::{check_not_called, dependents_of};
 use crate::runs::job::control::{delete_idle_job, resolve_job, resume_job, suspend};
 use crate::runs::job::{register, stop_with_poller, submit};
 use crate::runs::tables;
@@ -196,7 +196,7 @@ pub(in crate::runs) fn check_instances_deletable(
         check_not_called(state, instance)?;
         // A downstream instance is covered by the same check of its template.
         if let Some(own) =
-            state.downstream_of(instance).map(|job| state.job(job)).find(|job| job.template.is_none())
+            dependents_of(state, instance).map(|job| state.job(job)).find(|job| job.template.is_none())
         {
             return Err(Rejection::JobHasDownstream(format!(
                 "job `{child}/{}` would never run again without job `{name}`",

@@ -330,3 +330,21 @@ fn ignores_successes_of_former_upstream_jobs() {
     jobs.run("x", 1, OK);
     assert_eq!(jobs.logical_dates_of(child).len(), 1);
 }
+
+#[test]
+fn idle_draft_does_not_keep_its_upstream_job() {
+    let after = |name: &str, upstream: &str| spec(name, Some((&[upstream], JoinPolicy::SameRun)), None);
+    let delete = || Command::DeleteJob { tenant: "default".into(), job: "a".into() };
+    let mut jobs = Jobs::new();
+    let run = jobs.cluster.run(after("tried", "a"));
+    assert!(matches!(jobs.cluster.execute(delete()), Reply::Rejected(Rejection::JobHasDownstream(_))));
+
+    jobs.end(run, EndReason::Succeeded);
+    assert_eq!(jobs.cluster.execute(delete()), Reply::Done);
+
+    for (name, upstream, expected) in [("tried", "a", "not found"), ("a", "tried", "cycle")] {
+        let reply = jobs.cluster.execute(submit(after(name, upstream), None));
+        let Reply::Rejected(Rejection::Invalid(message)) = reply else { panic!("{reply:?}") };
+        assert!(message.contains(expected), "{message}");
+    }
+}
