@@ -31,7 +31,7 @@ pub(crate) fn list(jobs: &[JobView], now_ms: u64) -> String {
 }
 
 pub(crate) fn versions(versions: &[JobVersionView]) -> String {
-    let mut table = Table::new(["VERSION", "APPLIED", "BY", "NOTE"]).right([0]);
+    let mut table = Table::new(["VERSION", "SUBMITTED", "BY", "NOTE"]).right([0]);
     for JobVersionView { version, applied_ms, by, note } in versions {
         table.row([version.to_string(), units::timestamp(*applied_ms), by.clone(), note.clone()]);
     }

@@ -33,7 +33,17 @@ impl State {
 pub(super) fn current_version(state: &State, job: JobHandle) -> (u64, JobVersion) {
     let job = state.job(job);
     let spec = Arc::clone(state.spec(job.spec));
-    (job.version, JobVersion { spec, applied: job.updated, author: job.author.clone() })
+
+    // The remark stays with a draft that is replaced, and disappears from one that is applied.
+    let mut author = job.author.clone();
+    if job.draft
+        && let Some(author) = &mut author
+    {
+        let note = format!("(never applied) {}", author.note);
+        *author = Arc::new(Author { user: author.user.clone(), note: note.trim_end().to_owned() });
+    }
+
+    (job.version, JobVersion { spec, applied: job.updated, author })
 }
 
 fn earlier_versions(state: &State, job: JobHandle) -> impl Iterator<Item = (u64, &JobVersion)> {
@@ -150,6 +160,24 @@ mod tests {
         cluster.execute(Command::DeleteJob { tenant: "default".into(), job: "j".into() });
         assert_eq!(cluster.state.state_memory_used(), unused);
         assert_eq!(register(&mut cluster, 1, 1), [1]);
+    }
+
+    #[test]
+    fn tried_version_is_marked_until_it_is_applied() {
+        let variant = |priority| JobSpec { priority, ..test_job("j", vec![test_task("t", &[])]) };
+        let mut cluster = Cluster::new();
+        let run = cluster.run(variant(1));
+        let job = cluster.state.run(run).job;
+        let notes = |state: &State| -> Vec<String> {
+            state.versions_of(job).map(|(_, version)| version.author.unwrap().note.clone()).collect()
+        };
+
+        cluster.run(variant(2));
+        assert_eq!(notes(&cluster.state), ["(never applied)"; 2]);
+
+        cluster.execute(submit(variant(2), None));
+        cluster.execute(submit(variant(3), None));
+        assert_eq!(notes(&cluster.state), ["(never applied)", "", ""]);
     }
 
     #[test]
