@@ -29,27 +29,76 @@ const ROOT_ENTRIES: [&str; 10] = [".", "*", "boot", "data", "home", "media", "mn
 /// Programs that connect to a server on the same host by default.
 const LOCAL_CLIENTS: [&str; 8] =
     ["mariadb-dump", "mongodump", "mysql", "mysqldump", "pg_dump", "pg_dumpall", "psql", "redis-cli"];
-/// Programs that act on the host's daemons or processes.
-const HOST_TOOLS: [&str; 7] = ["docker", "journalctl", "killall", "pgrep", "pkill", "service", "systemctl"];
+/// Programs that inspect or change the host without being given a path.
+#[rustfmt::skip]
+const HOST_TOOLS: &[&str] = &[
+    // Daemons and processes.
+    "docker", "fuser", "journalctl", "killall", "lsof", "pgrep", "pidof", "pkill", "podman", "ps", "pstree",
+    "service", "supervisorctl", "systemctl", "top",
+    // Databases in `/var` and `/run`.
+    "apt", "apt-cache", "apt-get", "apt-mark", "crontab", "dnf", "dpkg", "dpkg-query", "last", "lastlog", "locate",
+    "logrotate", "mailq", "rpm", "snap", "updatedb", "users", "w", "who", "yum", "zypper",
+    // Devices, mounts and the kernel.
+    "dmesg", "findmnt", "fstrim", "hwclock", "lsblk", "modprobe", "mount", "ntpdate", "poweroff", "reboot",
+    "shutdown", "smartctl", "sysctl", "umount", "zfs", "zpool",
+    // Network interfaces.
+    "arp", "ifconfig", "ip", "iptables", "iptables-save", "netstat", "nft", "ss",
+];
+/// Programs that run another one, unlike interpreters, whose arguments belong to a script.
+const LAUNCHERS: [&str; 9] =
+    ["chronic", "env", "exec", "flock", "ionice", "nice", "nohup", "timeout", "xargs"];
+/// Visible paths that have contents which only root can read.
+const RESTRICTED_PATHS: [&str; 7] = [
+    "/etc/gshadow",
+    "/etc/letsencrypt",
+    "/etc/shadow",
+    "/etc/ssh",
+    "/etc/ssl/private",
+    "/etc/sudoers",
+    "/etc/sudoers.d",
+];
 
 const PATHS: &str = "a task sees only the host's system directories, read-only, unless the node's policy has the \
     path in `host_paths` or `writable_paths`";
 const LOCALHOST: &str = "a task has its own localhost, so use the host's address or set `network: host`";
-const PROCESSES: &str = "a task cannot reach the host's daemons and processes";
+const HOST_STATE: &str = "a task cannot reach the host's daemons, processes, devices and system databases";
+const RESTRICTED: &str = "a task has its own user, and misses the files there that only root can read";
 
 /// Reports what a command that ran directly on a host would miss. All paths and `localhost` are in one item.
 pub(super) fn dependencies(script: &Script, env: &BTreeMap<&str, &str>) -> Vec<Unsupported> {
     let mut found = Vec::from_iter(report(hidden_paths(script, env), uses_localhost(script, env)));
 
     for command in &script.commands {
-        if HOST_TOOLS.contains(&command.program()) {
-            found.push(Unsupported::new(command.program(), PROCESSES));
+        found.extend(find_host_tool(command).map(|program| Unsupported::new(program, HOST_STATE)));
+        if command.program() != "cd" {
+            let paths = possible_paths(command).into_iter().flat_map(absolute_paths);
+            found.extend(
+                paths.filter(|path| is_restricted(path)).map(|path| Unsupported::new(path, RESTRICTED)),
+            );
         }
+
         let words = command.argv().iter().map(|word| file_name(word));
         let switches = words.filter(|word| ["su", "sudo", "runuser"].contains(word));
         found.extend(switches.map(|program| Unsupported::new(program, USER)));
     }
     found
+}
+
+fn find_host_tool(command: &Command) -> Option<&str> {
+    let program = command.program();
+    if LAUNCHERS.contains(&program) {
+        return command.argv().iter().map(|word| file_name(word)).find(|name| HOST_TOOLS.contains(name));
+    }
+
+    let lists_all_mounts = program == "df" && command.argv().iter().skip(1).all(|word| word.starts_with('-'));
+    (lists_all_mounts || HOST_TOOLS.contains(&program)).then_some(program)
+}
+
+/// Returns true if a visible path is, or contains, one that only root can read in full.
+fn is_restricted(path: &str) -> bool {
+    let path = path.trim_end_matches('*');
+    let contains_restricted = RESTRICTED_PATHS.iter().any(|restricted| is_under(restricted, &[path]));
+    is_under(path, &RESTRICTED_PATHS) || (contains_restricted && is_under(path, &SYSTEM_DIRS))
 }
 
 /// Reports the use of `localhost` by a container that shared the host's network, but not its files.
@@ -234,7 +283,11 @@ mod tests {
             ("pg_dump $URL; psql host=db; mysql --host=db", ""),
             ("find /opt/logs -mtime +7 -exec rm {} \\;", "/opt/logs"),
             ("cd /opt/logs && find . -delete; x > out", "/opt/logs, /opt/logs/out"),
-            ("cp /etc/a /opt/b; tar czf /opt/c /etc", "/opt/b, /opt/c"),
+            ("cp /etc/a /opt/b; tar czf /opt/c /etc", "/opt/b, /opt/c | /etc"),
+            ("tar cf - /etc/ssl/ /etc/shadow /etc/ssl/certs | wc -c", "/etc/ssl/ | /etc/shadow"),
+            ("dpkg -l | wc -l; ps aux | wc -l; df -h", "dpkg | ps | df"),
+            ("nice -n 5 /sbin/hwclock --systohc", "hwclock"),
+            ("cd /etc; echo ps /etc; ssh db dpkg -l; df /opt", ""),
             ("cd / && tar cf - etc/a home var/log | ssh b 'cat >x'", "/home, /var/log"),
             ("cd /opt && bin/x; find . -exec grep a {} +; rsync a web:b", ""),
             ("curl http://127.0.0.1/cron", "localhost"),
