@@ -11,6 +11,16 @@ use super::fields::{Reasons, discard, flag, leftovers, text};
 
 const STATISTICS: [&str; 5] =
     ["successCount", "errorCount", "lastSuccess", "lastError", "errorsSinceLastSuccess"];
+/// The other top-level fields that the `JobDeserializer` of Chronos 2 or 3 reads. It ignores all the rest.
+#[rustfmt::skip]
+const SETTINGS: &[&str] = &[
+    "arguments", "async", "command", "concurrent", "constraints", "container", "cpus", "dataProcessingJobType",
+    "description", "disabled", "disk", "environmentVariables", "epsilon", "executor", "executorFlags", "fetch",
+    "highPriority", "maxCompletionTime", "mem", "name", "owner", "ownerName", "parents", "retries", "runAsUser",
+    "schedule", "scheduleTimeZone", "shell", "softError", "taskInfoData", "uris",
+    // Only forks of Chronos read this one.
+    "gpus",
+];
 const REASONS: &Reasons = &Reasons {
     blocking: &[
         (&["uris", "fetch"], DOWNLOAD),
@@ -46,10 +56,24 @@ pub(super) fn read(source: &str, prefix: &str) -> Result<Vec<Draft>, String> {
         let name = text(&mut job, "/name").ok_or("a job has no `name`")?;
         let mut unsupported = Vec::new();
         let fields = fields(&mut job, &name, &graph, &mut unsupported);
+        unsupported.extend(take_ignored(&mut job));
         unsupported.extend(leftovers(&job, "", REASONS));
         Ok(Draft { source: name.clone(), name, fields, unsupported })
     };
     jobs.iter().cloned().map(draft).collect()
+}
+
+/// Removes the fields that had no effect in Chronos, and returns a note for each.
+fn take_ignored(job: &mut Value) -> Vec<Unsupported> {
+    let Value::Object(fields) = job else { return Vec::new() };
+
+    let mut notes = Vec::new();
+    for (name, value) in fields {
+        if !SETTINGS.contains(&name.as_str()) && !value.take().is_null() {
+            notes.push(Unsupported::note(name.as_str(), "Chronos ignores this field"));
+        }
+    }
+    notes
 }
 
 fn fields(

@@ -83,7 +83,7 @@ fn reports_why_a_job_cannot_be_converted() {
 #[test]
 fn unknown_fields_are_reported_and_escaped() {
     let job = json!({ "name": "../a", "command": "x", "mem": "much", "new\nkind": { "a": 1, "b": 0 } });
-    assert_contains(&chronos_file(&job.to_string()), &["\"old-a\"", "- \"mem:", "kind.a:"]);
+    assert_contains(&chronos_file(&job.to_string()), &["\"old-a\"", "- \"mem:", "kind: Chronos ignores"]);
 }
 
 #[test]
@@ -212,6 +212,7 @@ fn chronos_settings_are_converted() {
         (json!({ "owner": "a@b.org", "ownerName": "Ann" }), "\nowner: \"Ann <a@b.org>\""),
         (json!({ "owner": "a@b.org" }), "# Note: owner: no email"),
         (json!({ "maxCompletionTime": 600 }), "timeout: 10m"),
+        (json!({ "execute_now": true }), "# Note: execute_now: Chronos ignores"),
         (json!({ "retries": "4" }), "max_attempts: 5"),
         (json!({ "schedule": "R3//PT1H" }), "count: 3"),
         // `catch_up: latest` is the default, which a spec omits.
@@ -231,7 +232,8 @@ fn chronos_settings_are_converted() {
 #[test]
 fn chronos_differences_block_the_spec() {
     for (job, what) in [
-        (json!({ "newField": 1 }), "newField"),
+        (json!({ "taskInfoData": "a" }), "taskInfoData"),
+        (json!({ "container": { "image": "i", "newField": 1 } }), "container.newField"),
         (json!({ "runAsUser": "etl" }), "runAsUser"),
         (json!({ "shell": false, "arguments": ["/srv/a b"] }), "the host's /srv/a b:"),
         (json!({ "container": { "image": "i" }, "command": "curl localhost" }), "the host's localhost"),
