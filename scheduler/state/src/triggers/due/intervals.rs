@@ -26,15 +26,21 @@ pub fn intervals(state: &State, calendar: &mut dyn Calendar) -> Vec<RunInterval>
     let tenants = shortest_first(runs, |run| state.owner_of_run(run));
     let mut intervals = Vec::new();
     let mut times = 0;
-    let first = calendar.evaluations();
+    let mut spent: u64 = 0;
     for (served, runs) in tenants.iter().enumerate() {
         let until = intervals.len() + (RUNS_MAX - intervals.len()).div_ceil(tenants.len() - served);
-        let limit = (calendar.evaluations() + EVALUATIONS_MAX).min(first + COMMAND_EVALUATIONS_MAX);
+        let limit = (spent + EVALUATIONS_MAX).min(COMMAND_EVALUATIONS_MAX);
         for &run in runs {
-            if intervals.len() >= until || times >= Interval::TIMES_MAX || calendar.evaluations() >= limit {
+            if intervals.len() >= until || times >= Interval::TIMES_MAX || spent >= limit {
                 break;
             }
-            let Some(found) = limited_interval(state, calendar, run) else { continue };
+
+            let mut limited = LimitedCalendar::for_run(calendar);
+            let before = limited.evaluations();
+            let found = limited_interval(state, &mut limited, run);
+            spent += limited.evaluations() - before;
+
+            let Some(found) = found else { continue };
             times += found.interval.count();
             intervals.push(found);
         }
@@ -43,22 +49,25 @@ pub fn intervals(state: &State, calendar: &mut dyn Calendar) -> Vec<RunInterval>
 }
 
 /// Computes one run's interval. It overflows if that takes more than [`EVALUATIONS_MAX`].
-fn limited_interval(state: &State, calendar: &mut dyn Calendar, handle: RunHandle) -> Option<RunInterval> {
+fn limited_interval(
+    state: &State,
+    limited: &mut LimitedCalendar<'_>,
+    handle: RunHandle,
+) -> Option<RunInterval> {
     let run = state.run(handle);
-    let mut limited = LimitedCalendar::for_run(calendar);
     let spec = state.spec(run.spec);
     let mut interval = Interval::default();
     if spec.after.as_ref().is_some_and(|after| after.join == JoinPolicy::Window) {
-        interval = interval_of(state, &mut limited, run)?;
+        interval = interval_of(state, limited, run)?;
         interval.overflowed |= limited.is_exhausted();
     }
     if runs::depends_on_past(state, run.job) {
         let timetable = Timetable::of(state, run.job);
-        if !timetable.is_supported(&mut limited) {
+        if !timetable.is_supported(limited) {
             return None;
         }
-        if !timetable.times(&mut limited, run.logical_date..=run.logical_date, 1).is_empty() {
-            interval.previous = timetable.last_before(&mut limited, run.logical_date);
+        if !timetable.times(limited, run.logical_date..=run.logical_date, 1).is_empty() {
+            interval.previous = timetable.last_before(limited, run.logical_date);
         }
     }
     if interval.overflowed {

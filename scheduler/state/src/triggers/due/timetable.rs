@@ -209,13 +209,22 @@ impl<'a> Timetable<'a> {
             return Err(Error::Unevaluable);
         }
 
+        let mut former_days: BTreeMap<Timestamp, Timestamp> = BTreeMap::new();
         for time in unused {
+            // Converting a time to a day costs far more than the lookups.
+            let nearby = time - margin..=time + margin;
+            if former.range(nearby.clone()).chain(days.range(nearby)).next().is_none() {
+                continue;
+            }
+
+            let day = self.day_of(time, format_date);
             let neighbors = former.range(..time).next_back().into_iter().chain(former.range(time..).next());
             let nearest = neighbors
-                .filter(|date| self.is_same_day(**date, time, format_date))
+                .filter(|&&date| {
+                    *former_days.entry(date).or_insert_with(|| self.day_of(date, format_date)) == day
+                })
                 .min_by_key(|date| date.0.abs_diff(time.0));
-            let whole_day = if days.is_empty() { None } else { days.get(&self.day_of(time, format_date)) };
-            if let Some(&date) = nearest.or(whole_day)
+            if let Some(&date) = nearest.or_else(|| days.get(&day))
                 && self.outcome(date).is_some_and(|outcome| outcome.succeeded)
             {
                 moved.insert(time, date);
@@ -409,7 +418,11 @@ impl<'a> Timetable<'a> {
 
     /// Returns the time zone that a run for this time gets. It is empty for UTC.
     fn zone_at(&self, time: Timestamp) -> String {
-        let zone = runs::timezone_of(self.state, self.job, time, Timezone::OfSource, &mut 0);
+        // `Timezone::OfSource` would search the upstream jobs again for each time.
+        let zone_of =
+            |job, fallback| runs::timezone_of(self.state, job, time, Timezone::Inherited(fallback), &mut 0);
+        let of_source = self.sources.first().and_then(|source| zone_of(source.job, None));
+        let zone = zone_of(self.job, of_source);
         zone.as_deref().cloned().unwrap_or_default()
     }
 
@@ -459,7 +472,8 @@ impl<'a> Source<'a> {
                 Some((when, owner)) => calendar.next_after(when, *owner, after),
                 None => {
                     let dates = (self.job, after + Millis(1))..=(self.job, *until);
-                    let mut history = state.tables().outcomes().range(dates);
+                    let mut history =
+                        state.tables().outcomes().range(dates).take_while(|_| calendar.try_read());
                     history.find(|(_, outcome)| !outcome.ad_hoc).map(|((_, date), _)| *date)
                 }
             };
@@ -524,11 +538,13 @@ fn instant_in(zone: &str, local: Timestamp, format_date: DateFormatter) -> Times
 pub(crate) struct LimitedCalendar<'a> {
     calendar: &'a mut dyn Calendar,
     limit: u64,
+    /// The outcomes that were read in place of a schedule. Each counts as an evaluation.
+    reads: u64,
 }
 
 impl LimitedCalendar<'_> {
     fn new(calendar: &mut dyn Calendar, evaluations: u64) -> LimitedCalendar<'_> {
-        LimitedCalendar { limit: calendar.evaluations() + evaluations, calendar }
+        LimitedCalendar { limit: calendar.evaluations() + evaluations, calendar, reads: 0 }
     }
 
     pub(crate) fn for_run(calendar: &mut dyn Calendar) -> LimitedCalendar<'_> {
@@ -537,6 +553,13 @@ impl LimitedCalendar<'_> {
 
     pub(crate) fn is_exhausted(&self) -> bool {
         self.evaluations() >= self.limit
+    }
+
+    /// Charges for reading one outcome. Returns false if the calendar was already exhausted.
+    fn try_read(&mut self) -> bool {
+        let is_allowed = !self.is_exhausted();
+        self.reads += 1;
+        is_allowed
     }
 }
 
@@ -555,7 +578,7 @@ impl Calendar for LimitedCalendar<'_> {
     }
 
     fn evaluations(&self) -> u64 {
-        self.calendar.evaluations()
+        self.calendar.evaluations() + self.reads
     }
 }
 
@@ -582,9 +605,38 @@ fn previous_time(
 
 #[cfg(test)]
 mod tests {
+    use berth_types::command::{Command, Submit};
+    use berth_types::fixtures::{SimpleCalendar, test_job, test_task};
+    use berth_types::id::RequestId;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::testing::Cluster;
+
+    #[test]
+    fn history_that_stands_in_for_a_schedule_counts_toward_the_limit() {
+        let mut cluster = Cluster::new();
+        let run = cluster.run(test_job("load", vec![test_task("t", &[])]));
+        let job = cluster.state.run(run).job;
+        for second in 1..=5u64 {
+            cluster.execute(Command::Submit(Submit {
+                tenant: "default".into(),
+                job: "load".into(),
+                start: Some(RequestId((100 + second).into())),
+                as_of: Some(Timestamp(second * 1000)),
+                ..Submit::default()
+            }));
+        }
+
+        let periods = vec![Period { schedule: None, until: Timestamp(5000) }];
+        let timetable = Timetable { state: &cluster.state, job, sources: vec![Source { job, periods }] };
+        for (limit, expected) in [(3, (3, true)), (10, (5, false))] {
+            let mut calendar = SimpleCalendar;
+            let mut limited = LimitedCalendar::new(&mut calendar, limit);
+            let times = timetable.times(&mut limited, Timestamp(1000)..=Timestamp(5000), 10);
+            assert_eq!((times.len(), limited.is_exhausted()), expected);
+        }
+    }
 
     proptest! {
         #[test]

@@ -6,6 +6,7 @@ use berth_types::time::RequestedDate;
 
 use super::facts::{TASK, parsed};
 use super::*;
+use crate::store::table::ACCESSES;
 use crate::triggers::due::timetable::{Error, RunDate, Timetable};
 
 const NEW_YORK: &str = "America/New_York";
@@ -119,6 +120,27 @@ fn schedule_that_was_never_used_does_not_govern_the_past() {
         let expected = RunDate::Scheduled(timestamp("2026-12-18T07"));
         assert_eq!(run_date(&cluster, job, "2026-12-18"), Ok(expected), "{mistake}");
     }
+}
+
+#[test]
+fn former_times_do_not_search_the_upstream_jobs_for_each_time() {
+    const NOW: &str = "2026-12-20T12";
+    let mut cluster = Cluster::new();
+    apply_at(&mut cluster, NOW, "load", "");
+    succeed_at(&mut cluster, "2026-12-18");
+    apply_at(&mut cluster, NOW, "c0", &cron("* 1-23 * * *", "Europe/London"));
+    for at in 1..=10 {
+        apply_at(&mut cluster, NOW, &format!("c{at}"), &format!("after: [c{}]", at - 1));
+    }
+    let job = apply_at(&mut cluster, NOW, "load", "after: [c10]");
+
+    let first = timestamp("2026-12-18T01");
+    let times = (0..200u64).map(|minute| Timestamp(first.0 + minute * 60_000)).collect();
+    let timetable = Timetable::of(&cluster.state, job);
+    ACCESSES.set(0);
+    let moved = timetable.former_times(&mut ScheduleCache::default(), &times, format_date).unwrap();
+    assert_eq!(moved.len(), 200);
+    assert!(ACCESSES.get() < 15 * 200, "{}", ACCESSES.get());
 }
 
 #[test]
