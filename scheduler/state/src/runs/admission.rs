@@ -363,8 +363,11 @@ fn admission_cost(state: &State, run: &Run) -> usize {
         && !state.spec(run.spec).params.is_empty()
     {
         reads += value_reads(run.params.as_deref()) * (upstream + times);
-        for job in after.jobs.iter().filter_map(|name| state.job_named(state.job(run.job).tenant, name)) {
-            input_of(state, run, job, run.logical_date, &mut reads);
+        for (position, name) in after.jobs.iter().enumerate() {
+            let Some(job) = state.job_named(state.job(run.job).tenant, name) else { continue };
+            for &date in required_dates(state, run, after, position) {
+                input_of(state, run, job, date, &mut reads);
+            }
         }
     }
     past_hold(state, run, &mut reads);

@@ -36,7 +36,7 @@ pub(crate) fn record_job_health(
 }
 
 pub(crate) fn record_misses(cx: &mut Change<'_>, job: JobHandle, misses: Option<MissStreak>) {
-    tables::jobs::update_unindexed(cx.state, job, |job| job.misses = misses.map(Arc::new));
+    tables::jobs::update(cx.state, job, |job| job.misses = misses.map(Arc::new));
 }
 
 /// Records that an alert about a run was sent, so that its success can resolve it.

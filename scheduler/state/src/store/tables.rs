@@ -18,8 +18,16 @@ tables! {
     },
     /// Each tenant's work queue.
     126: work_items: ColdTable<(TenantHandle, WorkItem), ()> {
-        /// The number of work items that create records, for each tenant that has any.
+        /// The total weight of the work items that create records, for each tenant that has any.
         index pub(crate) queued_requests: Counter<TenantHandle> =
-            |(tenant, item), ()| item.creates_records().then_some((*tenant, 1));
+            |(tenant, item), ()| item.creates_records().then(|| (*tenant, weight_of(item)));
     },
+}
+
+/// Returns the size of an item, as a multiple of that of a plain request.
+fn weight_of(item: &WorkItem) -> u64 {
+    const PARTNERS_PER_REQUEST: u64 = 8;
+
+    let WorkItem::Request(request) = item else { return 1 };
+    1 + request.partners.len() as u64 / PARTNERS_PER_REQUEST
 }

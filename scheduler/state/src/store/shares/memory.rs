@@ -26,7 +26,12 @@ pub(crate) trait Memory {
 /// Excludes the job's spec, which is charged once for all jobs and runs of a tenant that have it.
 impl Memory for Job {
     fn memory(&self) -> u64 {
-        1024 + footprint(&self.past_schedules) + footprint(&self.author) + footprint(&self.source)
+        let channels = self.misses.iter().flat_map(|misses| &misses.channels);
+        let channel_bytes: u64 = channels.map(|name| 32 + name.len() as u64).sum();
+        1024 + channel_bytes
+            + footprint(&self.past_schedules)
+            + footprint(&self.author)
+            + footprint(&self.source)
     }
 }
 
