@@ -213,7 +213,9 @@ fn describe_skip(reason: SkipReason) -> &'static str {
         SkipReason::Overlap => "an earlier run was active",
         SkipReason::CatchUp => "the cluster was unavailable",
         SkipReason::Promotion => "it may have run at the lost site",
-        SkipReason::Full => "the cluster had reached its limit of active runs",
+        SkipReason::Full => {
+            "the cluster had reached its limit of active runs, or a join had too many combinations"
+        }
         SkipReason::Upstream => "an upstream job did not succeed",
         SkipReason::Superseded => "the schedule was changed",
         SkipReason::Paused => "the job was paused",

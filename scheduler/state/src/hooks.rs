@@ -140,6 +140,7 @@ pub(crate) fn queue_for(cx: &Change<'_>, item: &WorkItem) -> Option<TenantHandle
         WorkItem::Retry(run) | WorkItem::Admit(run) | WorkItem::SyncServices(run) => state.owner_of_run(run),
         WorkItem::Request(ref request) => state.owner_of_job(request.job),
         WorkItem::CancelRuns { job, .. }
+        | WorkItem::Join { job, .. }
         | WorkItem::SkipDownstream { job, .. }
         | WorkItem::WakeRuns { job, .. }
         | WorkItem::EventQueue(job)

@@ -22,6 +22,9 @@ pub enum WorkItem {
     CancelRuns { job: JobHandle, from: RunHandle, until: RunHandle, cause: CancelCause },
     /// Passes a child run's result on to its `job` task, or the task's stop request on to the child run.
     SyncChild(TaskHandle),
+    /// Matches the run `upstream` with those of the other upstream jobs of `job`. If its success `is_new`, the existing
+    /// runs of `job` become outdated, so this precedes the requests that create further ones.
+    Join { upstream: RunHandle, job: JobHandle, logical_date: Timestamp, ad_hoc: bool, is_new: bool },
     /// Ends a `wait_for_run` task if its date has succeeded.
     CheckAwaitedDate(TaskHandle),
     /// Skips a logical date in the downstream jobs of a job that had no run for it.
@@ -89,6 +92,7 @@ canonical!(enum WorkItem {
     15: Link(dataset),
     16: Recheck { 1: from, 2: until },
     17: WakeRuns { 1: job, 2: date, 3: from, 4: until },
+    18: Join { 1: upstream, 2: job, 3: logical_date, 4: ad_hoc, 5: is_new },
     130: Release { 1: step, 2: from, 3: until },
     140: SyncChild(task),
     141: OfferPermits { 1: tenant, 2: semaphore, 3: from },
@@ -107,7 +111,13 @@ impl WorkItem {
     /// Returns true if the item creates a run or an outcome. All other items refer to existing records, whose limits
     /// also bound the number of items.
     pub fn creates_records(&self) -> bool {
-        matches!(self, WorkItem::Request(_) | WorkItem::SkipDownstream { .. } | WorkItem::Start(_))
+        matches!(
+            self,
+            WorkItem::Join { .. }
+                | WorkItem::Request(_)
+                | WorkItem::SkipDownstream { .. }
+                | WorkItem::Start(_)
+        )
     }
 }
 

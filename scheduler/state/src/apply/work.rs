@@ -31,6 +31,7 @@ pub(crate) fn propagate_results(cx: &mut Change<'_>) {
         matches!(
             item,
             WorkItem::SyncChild(_)
+                | WorkItem::Join { .. }
                 | WorkItem::CheckAwaitedDate(_)
                 | WorkItem::SkipDownstream { .. }
                 | WorkItem::Request(_)
@@ -68,6 +69,7 @@ fn must_wait(cx: &Change<'_>, item: &WorkItem) -> bool {
         | WorkItem::Release { .. }
         | WorkItem::CancelRuns { .. }
         | WorkItem::SyncChild(_)
+        | WorkItem::Join { .. }
         | WorkItem::CheckAwaitedDate(_)
         | WorkItem::SkipDownstream { .. }
         | WorkItem::Request(_)
@@ -105,6 +107,9 @@ fn process_work_item(cx: &mut Change<'_>, tenant: TenantHandle, item: WorkItem) 
         }
         WorkItem::SkipDownstream { logical_date, job } => {
             triggers::skip_downstream_jobs(cx, job, logical_date)
+        }
+        WorkItem::Join { upstream, job, logical_date, ad_hoc, is_new } => {
+            triggers::resume_join(cx, triggers::DateJoin { upstream, job, logical_date, ad_hoc, is_new })
         }
         WorkItem::Request(request) => triggers::create_downstream_run(cx, &request),
         WorkItem::Retry(run) => runs::retry_downstream(cx, run),

@@ -142,7 +142,8 @@ impl Stall {
             }
             Stall::Full => {
                 "its runs are skipped because the tenant has no room for more; see `berth tenant show`, and \
-                 cancel runs that are not needed"
+                 cancel runs that are not needed. With `after`, the upstream runs of one date may instead have too \
+                 many combinations of parameters"
             }
             Stall::CatchUp => {
                 "its scheduled times are skipped because the servers reach them too late; set `catch_up: latest`"

@@ -23,6 +23,24 @@ use crate::{State, hooks, runs, store};
 /// Maximum number of sets of values, besides the defaults, for which a job with `join: latest` keeps unused successes.
 const OPEN_JOINS_MAX: usize = 1_000;
 
+/// The input of `join: same_run`. See [`WorkItem::Join`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DateJoin {
+    pub(crate) upstream: RunHandle,
+    pub(crate) job: JobHandle,
+    pub(crate) logical_date: Timestamp,
+    pub(crate) ad_hoc: bool,
+    pub(crate) is_new: bool,
+}
+
+impl DateJoin {
+    fn of(state: &State, job: JobHandle, upstream: RunHandle) -> DateJoin {
+        let run = state.run(upstream);
+        let ad_hoc = runs::is_ad_hoc(state, run);
+        DateJoin { upstream, job, logical_date: run.logical_date, ad_hoc, is_new: false }
+    }
+}
+
 /// Propagates a run's result to the downstream jobs of its job.
 pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason: &EndReason) {
     let run = cx.state.run(handle);
@@ -46,7 +64,8 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
             (UpstreamResult::Succeeded, JoinPolicy::SameRun)
                 if *reason == EndReason::Skipped(SkipReason::AlreadySucceeded) =>
             {
-                join_same_date(cx, downstream, after, handle);
+                let join = DateJoin::of(cx.state, downstream, handle);
+                start_join(cx, after, join);
             }
             _ if matches!(reason, EndReason::Skipped(_)) => {}
             // A variant must not skip its date as a whole.
@@ -56,7 +75,8 @@ pub(crate) fn trigger_downstream(cx: &mut Change<'_>, handle: RunHandle, reason:
                 if !runs::are_tasks_done(cx.state, job, logical_date, tasks) {
                     skip_downstream(cx, downstream, logical_date, ad_hoc, SkipReason::Upstream);
                 } else {
-                    join_same_date(cx, downstream, after, handle);
+                    let join = DateJoin::of(cx.state, downstream, handle);
+                    start_join(cx, after, join);
                 }
             }
             _ if !tasks.is_empty() => {}
@@ -107,9 +127,8 @@ fn pass_success(cx: &mut Change<'_>, job: JobHandle, after: &UpstreamJobs, upstr
         // The result of a variant says nothing about its date.
         JoinPolicy::Window if runs::is_dated_variant(cx.state, run) => {}
         JoinPolicy::SameRun => {
-            for (key, used) in join_same_date(cx, job, after, upstream) {
-                runs::mark_outdated(cx, job, date, key, used, retries);
-            }
+            let join = DateJoin { is_new: true, ..DateJoin::of(cx.state, job, upstream) };
+            start_join(cx, after, join);
         }
         JoinPolicy::Latest => join_latest(cx, job, after, upstream),
         JoinPolicy::Window => {
@@ -206,28 +225,62 @@ fn request_after(state: &State, job: JobHandle, upstream: RunHandle) -> Downstre
     }
 }
 
-/// Requests a run of `job` for each set of parameters with which `upstream` and all other upstream jobs have succeeded
-/// for its logical date. Returns the runs that exist already.
-fn join_same_date(
-    cx: &mut Change<'_>,
-    job: JobHandle,
-    after: &UpstreamJobs,
-    upstream: RunHandle,
-) -> Vec<(ParamsKey, RunId)> {
+/// Performs a join, or queues it if it can have many combinations and the budget is exhausted.
+fn start_join(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin) {
+    let DateJoin { upstream, job, logical_date, ad_hoc, is_new } = join;
+    let has_one_combination =
+        after.jobs.len() == 1 || cx.state.spec(cx.state.job(job).spec).params.is_empty();
+    if has_one_combination || cx.has_budget() {
+        join_same_date(cx, after, join);
+    } else if store::is_queue_full(cx, cx.state.job(job).tenant) {
+        abandon_join(cx, join);
+    } else {
+        cx.enqueue_work(WorkItem::Join { upstream, job, logical_date, ad_hoc, is_new });
+    }
+}
+
+/// Performs a queued join, unless the dependency has been removed since.
+pub(crate) fn resume_join(cx: &mut Change<'_>, join: DateJoin) {
+    let Some(record) = cx.state.tables.jobs().get(join.job).filter(|job| !job.deleted) else { return };
+    let spec = Arc::clone(cx.state.spec(record.spec));
+    let Some(after) = spec.after.as_ref().filter(|after| after.joins_by_date()) else { return };
+
+    let Some(run) = cx.state.tables.runs().get(join.upstream).filter(|run| !run.compacting) else {
+        return abandon_join(cx, join);
+    };
+    if after.jobs.contains(&cx.state.job(run.job).name) {
+        join_same_date(cx, after, join);
+    }
+}
+
+/// Records that a date may lack runs: as a skip, or by marking the run that stands for the date as outdated.
+fn abandon_join(cx: &mut Change<'_>, join: DateJoin) {
+    let DateJoin { job, logical_date, ad_hoc, is_new, .. } = join;
+    let main = cx.state.tables.outcomes().get(&(job, logical_date));
+    let Some(&Outcome { kind: OutcomeKind::Run(_), params_key: key, .. }) = main else {
+        let outcome = Outcome { ad_hoc, ..Outcome::new(OutcomeKind::Skipped(SkipReason::Full)) };
+        return runs::record_skipped_outcome(cx, job, logical_date, outcome);
+    };
+
+    if is_new && let Some(used) = run_for_date(cx.state, job, logical_date, key) {
+        runs::mark_outdated(cx, job, logical_date, key, used, false);
+    }
+    hooks::observe_skip(cx, job, SkipReason::Full);
+}
+
+/// Requests a run of the job for each set of parameters with which the upstream run and all other upstream jobs have
+/// succeeded for its logical date. A new success makes the runs that exist already outdated.
+fn join_same_date(cx: &mut Change<'_>, after: &UpstreamJobs, join: DateJoin) {
+    let DateJoin { upstream, job, logical_date: date, is_new, .. } = join;
     let run = cx.state.run(upstream);
+    let retries = run.retries.as_ref().is_some_and(|retries| retries.downstream);
+
     let mut reads = 0;
     let joins = runs::join_by_date(cx.state, job, after, run, &mut reads);
     cx.spend_on_reads(reads);
-    let request = request_after(cx.state, job, upstream);
-    let date = request.logical_date;
-    let Some(joins) = joins else {
-        // This replaces the date's outcome, so that the job's history shows that runs are lacking.
-        let outcome =
-            Outcome { ad_hoc: request.ad_hoc, ..Outcome::new(OutcomeKind::Skipped(SkipReason::Full)) };
-        runs::record_skipped_outcome(cx, job, date, outcome);
-        return Vec::new();
-    };
+    let Some(joins) = joins else { return abandon_join(cx, join) };
 
+    let request = request_after(cx.state, job, upstream);
     let mut existing = Vec::new();
     for Joined { values, partners, is_ready } in joins {
         let id = joined_run_id(cx.state, job, date, &values);
@@ -242,7 +295,12 @@ fn join_same_date(
             request_downstream(cx, DownstreamRequest { id, partners, inherits_timezone, ..request.clone() });
         }
     }
-    existing
+
+    if is_new {
+        for (key, used) in existing {
+            runs::mark_outdated(cx, job, date, key, used, retries);
+        }
+    }
 }
 
 /// Records the success of `upstream`, and requests a run of `job` once each upstream job has an unused one for the

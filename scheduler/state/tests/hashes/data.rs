@@ -85,6 +85,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
             WorkItem::Link(WINDOW.dataset),
             WorkItem::Recheck { from: WINDOW, until: 9 },
             WorkItem::WakeRuns { job, date: at, from: run, until: Timestamp(2) },
+            WorkItem::Join { upstream: run, job, logical_date: at, ad_hoc: true, is_new: true },
         ],
     );
 }

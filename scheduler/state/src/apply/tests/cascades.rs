@@ -2,6 +2,7 @@
 //! measured as table accesses, independently of what `apply` charges to its budget.
 
 mod fairness;
+mod joins;
 mod lineage;
 mod templates;
 

@@ -13,6 +13,8 @@ use crate::runs::run::params::{inheritable, value_reads};
 
 /// Maximum number of reads for the matches of one run. Upstream jobs with different parameters multiply them.
 const JOIN_READS_MAX: usize = 100_000;
+/// The cost in reads of sorting a combination, hashing it and looking up its run.
+const COMBINATION_READS: usize = 16;
 
 /// The parameter values of a run, with the job version that has the defaults for the rest.
 #[derive(Clone, Copy)]
@@ -138,7 +140,7 @@ pub(crate) fn join_by_date(
                 extended.joined.partners.push((upstream, outcome.params_key));
                 extended.joined.is_ready &= is_ready(Some(outcome));
                 extended.members.push(member);
-                *reads += 1 + value_reads(Some(&extended.joined.values));
+                *reads += 1 + extended.joined.values.len() + value_reads(Some(&extended.joined.values));
                 if *reads > JOIN_READS_MAX {
                     return None;
                 }
@@ -153,6 +155,9 @@ pub(crate) fn join_by_date(
             }
         }
     }
+
+    // The charge for visiting a downstream job covers one combination.
+    *reads += COMBINATION_READS * joins.len().saturating_sub(1);
 
     // Upstream runs that differ only in parameters that `job` lacks lead to the same run.
     let mut runs: Vec<Joined> = joins.into_iter().map(|join| join.joined).collect();
