@@ -89,6 +89,8 @@ pub(crate) fn retry_downstream(cx: &mut Change<'_>, handle: RunHandle) {
     let from = first.map(|task| task.name.clone()).collect();
     let retry = RetryRun { run, from, current: false, downstream: true, repair: None };
     if let Ok(plan) = Plan::new(cx.state, record, &retry) {
+        // Besides its steps, this changes the run and the outcome of its date.
+        cx.spend_saturating(2);
         restart_run(cx, handle, &plan, true);
     }
 }
