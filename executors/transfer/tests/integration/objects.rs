@@ -221,7 +221,10 @@ fn uploads_small_file_with_one_request(fixture: &Fixture<'_>) -> Result<()> {
     }
     for (from, to) in [("small/", "$RAW/small/"), ("$RAW/small/", "small-again/")] {
         fixture.copy(from, to, "")?;
-        ensure!(fixture.proxy.count("/raw/small/") == 10, "{:#?}", fixture.proxy.requests());
+
+        // A SeaweedFS that has just started answers some concurrent writes with 500, and those are retried.
+        let expected = 10 + fixture.proxy.server_errors();
+        ensure!(fixture.proxy.count("/raw/small/") == expected, "{:#?}", fixture.proxy.requests());
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ struct Traffic {
     /// The first line of each request.
     requests: Vec<String>,
     large_requests: usize,
+    server_errors: usize,
     /// The number of large requests that reach the server, if it is limited.
     max_large_requests: Option<usize>,
     interceptor: Option<Interceptor>,
@@ -80,13 +81,18 @@ impl Proxy {
         self.traffic().large_requests
     }
 
+    /// Returns the number of responses from the server that had the status 500.
+    pub(super) fn server_errors(&self) -> usize {
+        self.traffic().server_errors
+    }
+
     fn serve(&self, client: &TcpStream) -> Result<()> {
         let server = TcpStream::connect(("127.0.0.1", self.server_port))?;
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
         thread::scope(|scope| {
             scope.spawn(|| {
-                let _ = io::copy(&mut &server, &mut &*client);
+                let _ = self.forward_responses(&server, client);
                 client.shutdown(Shutdown::Both)
             });
             let forwarded = self.forward_requests(client, &server);
@@ -112,6 +118,21 @@ impl Proxy {
             } else if may_pass {
                 server.write_all(&[head.as_bytes(), &body].concat())?;
             }
+        }
+    }
+
+    fn forward_responses(&self, mut server: &TcpStream, mut client: &TcpStream) -> io::Result<()> {
+        let mut buffer = [0; 8192];
+        loop {
+            let length = server.read(&mut buffer)?;
+            if length == 0 {
+                return Ok(());
+            }
+
+            // The client awaits each response before its next request, so a response begins a read.
+            let received = &buffer[..length];
+            self.traffic().server_errors += usize::from(received.starts_with(b"HTTP/1.1 500"));
+            client.write_all(received)?;
         }
     }
 
