@@ -18,7 +18,9 @@ use berth_logstore::segment::RetentionGroup;
 use berth_logstore::store::Store;
 use rustix::process::{Pid, Signal, kill_process};
 
-const WAIT_MAX: Duration = Duration::from_secs(120);
+/// The indexer runs at a low priority, so it gets a few percent of a core while other tests occupy the host.
+/// Rebuilding the largest index here takes about eight CPU-seconds.
+const WAIT_MAX: Duration = Duration::from_mins(15);
 const NOW_MS: u64 = 1_000_000;
 const LINES: [&str; 7] = [
     "ERROR connection reset by 10.0.0.#",
