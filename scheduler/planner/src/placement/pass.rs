@@ -101,6 +101,7 @@ impl<'a> Pass<'a> {
         for (step, reservation, nodes) in reservations(model, ReservationKind::Waits) {
             let Some(mut pending) = model.try_pending(step) else { continue };
             if !self.backfill.blocks_higher_priority(model, &pending, &nodes)
+                && !displaces_guaranteed_task(model, &mut pending)
                 && !matches!(self.serve(model, &mut pending, &[]), ServeResult::Assigned)
             {
                 self.backfill.add_blocked(&pending, Some(reservation));
@@ -199,6 +200,47 @@ fn reservations<'a>(
     };
     let of_kind = model.state.reservations().into_iter().filter(|(_, reservation)| reservation.kind == kind);
     of_kind.map(|(step, reservation)| (step, reservation, slots(reservation))).collect()
+}
+
+/// Returns whether a step would borrow the last free capacity that fits the first task of another tenant, which is
+/// within its guarantee. Serving the step out of turn would cause a needless preemption.
+fn displaces_guaranteed_task(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>) -> bool {
+    if model.is_covered(pending) || !fits_somewhere(model, pending) {
+        return false;
+    }
+
+    let mut rivals = Vec::new();
+    for (&tenant, queue) in model.demand.queues() {
+        if tenant == pending.group.tenant || !model.quotas.is_guaranteed(tenant) {
+            continue;
+        }
+
+        let Some(((_, step), group)) = queue.heads.first_key_value() else { continue };
+        let rival = PendingStep::new(model.state, *step, group);
+        // A gang may be unable to start although one of its tasks fits, so the preemption pass decides for it.
+        let may_start = group.gang_size == 1
+            && !model.served_early.contains_key(step)
+            && model.is_covered(&rival)
+            && model.permits.allows(group)
+            && model.excess(&rival).is_none();
+        if may_start && fits_somewhere(model, &rival) {
+            rivals.push(rival);
+        }
+    }
+
+    let before = pending.assigned.len();
+    if rivals.is_empty() || !assign(model, pending, &[]) {
+        return false;
+    }
+    let displaces = rivals.iter().any(|rival| !fits_somewhere(model, rival));
+    model.unassign(pending, before);
+    displaces
+}
+
+fn fits_somewhere(model: &mut ClusterModel<'_>, pending: &PendingStep<'_>) -> bool {
+    let mut nodes = model.eligible(pending);
+    model.hosts.retain_fitting(&mut nodes, pending.request);
+    !nodes.is_empty()
 }
 
 /// Assigns a step's next task or whole gang to free capacity. Returns false and assigns nothing if it does not fit.

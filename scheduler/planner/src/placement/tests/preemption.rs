@@ -56,6 +56,42 @@ fn c6_reclaim_does_not_consume_victim_retry() {
 }
 
 #[test]
+fn requeued_victim_is_not_started_only_to_be_preempted_again() {
+    let mut leader = TestLeader::with(&["4"], &["shop guarantee=2 weight=0.5", "lab guarantee=2"]);
+    leader.start("lab", tasks(4, "1"));
+    let shop = leader.submit("shop", tasks(3, "1"));
+    assert!(leader.preemption_pass());
+
+    // The first victim reserves the node while the second is still stopping.
+    for victim in leader.state().index().stopping().clone() {
+        leader.end(victim, EndReason::FailedSignal(15));
+        leader.pass(9);
+        leader.preemption_pass();
+    }
+    assert_eq!(leader.running(["shop", "lab"]), [2, 2]);
+
+    leader.finish(shop, 1);
+    assert_eq!(leader.settle(), []);
+    assert_eq!(leader.running(["shop", "lab"]), [2, 2]);
+}
+
+#[test]
+fn reservation_yields_to_a_guarantee_only_if_both_do_not_fit() {
+    for (finished, running) in [(2, [1, 0]), (3, [1, 1])] {
+        let mut leader = TestLeader::with(&["4"], &["owner guarantee=1", "large", "small"]);
+        let small = leader.start("small", tasks(4, "1"));
+        leader.submit("large", tasks(1, "2"));
+        leader.settle();
+        assert_eq!(leader.state().reservations().len(), 1);
+
+        leader.finish(small, finished);
+        leader.submit("owner", tasks(1, "1"));
+        assert_eq!(leader.settle(), []);
+        assert_eq!(leader.running(["owner", "large"]), running);
+    }
+}
+
+#[test]
 fn d4_tenant_below_guarantee_reclaims() {
     case(&[("a", 3, "1"), ("b", 5, "1"), ("c", 1, "1")], "c", "1", &[("b", Reclaim)]);
 }
