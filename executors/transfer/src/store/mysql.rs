@@ -16,7 +16,7 @@ use crate::table::split::Splittable;
 use crate::table::{BUFFER_SIZE, Clock, Count, Export, Import, Omission, SqlTable, Table, rows, sql};
 pub(crate) use connect::connect;
 pub(crate) use session::Session;
-use values::convert_row;
+use values::{Timestamps, convert_row};
 
 mod connect;
 mod import;
@@ -182,6 +182,19 @@ impl Mysql {
         format!("{} WHERE {condition} OR {name} IS NULL", self.relation())
     }
 
+    /// Returns how the session sees the `timestamp` columns of the relation.
+    fn timestamps(&mut self) -> Result<Timestamps, Error> {
+        if self.local_zone.is_none() {
+            return Ok(Timestamps::Utc);
+        }
+        if self.is_mariadb {
+            return Ok(Timestamps::Instants);
+        }
+
+        let is_derived = self.query.is_some() || import::find_in_catalog(self, import::VIEW)?.is_some();
+        Ok(if is_derived { Timestamps::LocalTimes } else { Timestamps::Instants })
+    }
+
     /// Fails unless the account can read all columns. The catalog hides the others.
     fn ensure_readable(&mut self) -> Result<(), Error> {
         self.execute(&format!("SELECT * FROM {} LIMIT 0", self.name())).map_err(|error| match error.kind {
@@ -327,8 +340,8 @@ impl Table for Mysql {
             self.ensure_readable()?;
         }
         let columns = self.columns()?.unwrap_or_default();
-        let select =
-            columns.iter().map(|column| values::select_expression(column, self.local_zone.is_none()));
+        let timestamps = self.timestamps()?;
+        let select = columns.iter().map(|column| values::select_expression(column, timestamps));
         let query =
             format!("SELECT {} FROM {}", select.collect::<Vec<_>>().join(", "), self.selection(options));
         let socket = self.conn.as_raw_fd();

@@ -18,7 +18,7 @@ const CASCADING_TABLE: &str = "SELECT concat(CONSTRAINT_SCHEMA, '.', TABLE_NAME)
 pub(super) const NON_TRANSACTIONAL_ENGINE: &str = "SELECT t.ENGINE FROM information_schema.TABLES t JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE \
                       WHERE t.TABLE_SCHEMA = ? AND t.TABLE_NAME = ? AND coalesce(e.TRANSACTIONS, 'NO') <> 'YES'";
 /// A query that finds the table if it is a view.
-const VIEW: &str = "SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND TABLE_TYPE = 'VIEW'";
+pub(super) const VIEW: &str = "SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND TABLE_TYPE = 'VIEW'";
 /// A query for the table's triggers, and the columns whose default or expression may use the local time.
 const ZONE_DEPENDENTS: &str = "SELECT 'column', COLUMN_NAME FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? \
                     AND DATA_TYPE <> 'timestamp' AND lower(concat_ws(' ', COLUMN_DEFAULT, EXTRA, GENERATION_EXPRESSION)) \

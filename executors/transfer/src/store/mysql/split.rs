@@ -38,7 +38,9 @@ impl Splittable for Mysql {
     }
 
     fn checksum(&mut self, columns: &[Column]) -> Result<Option<String>, Error> {
-        let hash = |column| format!("coalesce(md5({}), '')", values::select_expression(column, false));
+        let hash = |column| {
+            format!("coalesce(md5({}), '')", values::select_expression(column, values::Timestamps::Instants))
+        };
         let hashes = columns.iter().map(hash).collect::<Vec<_>>().join(", ");
         let number = format!("cast(conv(left(md5(concat_ws(',', {hashes})), 16), 16, 10) AS unsigned)");
         let query = format!("SELECT concat_ws('/', count(*), sum({number})) FROM {}", self.rows());
@@ -66,7 +68,7 @@ impl RangeSource for Mysql {
     }
 
     fn value_at(&mut self, column: &Column, range: &Range, offset: u64) -> Result<Option<String>, Error> {
-        let value = values::select_expression(column, true);
+        let value = values::select_expression(column, values::Timestamps::Utc);
         let name = quoted(&column.name);
         let table = self.name();
         let condition = condition(column, range);

@@ -7,14 +7,31 @@ use crate::table::column::{Column, Kind};
 use crate::table::rows;
 use crate::table::sql::NULL_REMEDY;
 
-/// Returns a `SELECT` expression that reads a column without losing precision. `is_utc` describes the session.
-pub(super) fn select_expression(column: &Column, is_utc: bool) -> String {
+/// What [`select_expression`] yields for a `timestamp` whose instant is unknown.
+const AMBIGUOUS: &str = "ambiguous";
+
+/// How a session sees `timestamp` columns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Timestamps {
+    Utc,
+    /// They are shown in local time, but `unix_timestamp` returns the stored instant.
+    Instants,
+    /// Only the local time is known, because MySQL converts the columns of a view or subquery to it.
+    LocalTimes,
+}
+
+/// Returns a `SELECT` expression that reads a column without losing precision.
+pub(super) fn select_expression(column: &Column, timestamps: Timestamps) -> String {
     let expression = quoted(&column.name);
     match column.kind {
         // Convert to a double. Otherwise, MySQL returns a `float` with only six digits.
         Kind::Float(4) => format!("{expression} * 1e0"),
-        Kind::TimestampTz(_) if !is_utc => {
-            format!("if(year({expression}) = 0, '0000-00-00 00:00:00', {})", in_utc(&expression))
+        Kind::TimestampTz(_) if timestamps != Timestamps::Utc => {
+            let mut utc = in_utc(&expression);
+            if timestamps == Timestamps::LocalTimes {
+                utc = format!("if({}, '{AMBIGUOUS}', {utc})", is_repeated(&expression));
+            }
+            format!("if(year({expression}) = 0, '0000-00-00 00:00:00', {utc})")
         }
         // The database would return bytes.
         _ if column.bit_field_width().is_some() => format!("{expression} + 0"),
@@ -44,10 +61,17 @@ pub(super) fn in_utc(name: &str) -> String {
     format!("(TIMESTAMP '1970-01-01 00:00:00' + INTERVAL unix_timestamp({name}) * 1000000 MICROSECOND)")
 }
 
+/// Returns the condition that the local time of a `timestamp` occurs twice, because the clocks go back by 30, 60 or 120 minutes.
+fn is_repeated(name: &str) -> String {
+    let local_time = |seconds: i32| format!("from_unixtime(unix_timestamp({name}) + {seconds})");
+    let others = [-7200, -3600, -1800, 1800, 3600, 7200].map(local_time);
+    format!("{} IN ({})", local_time(0), others.join(", "))
+}
+
 /// Converts a value returned by the database to the text used in the common row format.
 ///
 /// # Errors
-/// Returns an error if the value is not valid UTF-8.
+/// Returns an error if the value is not valid UTF-8, or is a `timestamp` whose instant is unknown.
 pub(super) fn read(column: &Column, bytes: Vec<u8>) -> Result<String, String> {
     if column.kind == Kind::Bytes {
         return Ok(rows::hex(&bytes));
@@ -57,6 +81,13 @@ pub(super) fn read(column: &Column, bytes: Vec<u8>) -> Result<String, String> {
     match (column.kind, text.as_str()) {
         (Kind::Bool, "1") => return Ok("t".to_owned()),
         (Kind::Bool, "0") => return Ok("f".to_owned()),
+        (Kind::TimestampTz(_), AMBIGUOUS) => {
+            return Err(format!(
+                "a time in column `{}` occurs twice because the clocks went back, and in a view or query MySQL does not \
+                 say which is meant; copy the table itself, or select `unix_timestamp` of the table's column",
+                column.name
+            ));
+        }
         // Use the shortest text that round-trips as an `f32`.
         (Kind::Float(4), _) => return Ok(text.parse::<f32>().map_or(text, |number| number.to_string())),
         (Kind::Time(_) | Kind::DateTime(_) | Kind::TimestampTz(_), _) if text.contains('.') => {

@@ -92,7 +92,9 @@ fn schema_goes_to_mariadb_and_back(servers: &Servers) -> Result<()> {
         servers.copy("mysql://shop/twin.* -> pg://b/trip.*", "exact true", 0, "5 rows written")?;
     }
     let create = |schema| {
-        servers.sql("shop", &format!("USE {schema}; SHOW CREATE TABLE orders; SHOW CREATE TABLE `lines`"))
+        let show = format!("USE {schema}; SHOW CREATE TABLE orders; SHOW CREATE TABLE `lines`");
+        // MySQL repeats the character set of a column whose collation was given explicitly.
+        servers.sql("shop", &show).map(|text| text.replace(" CHARACTER SET utf8mb4 COLLATE", " COLLATE"))
     };
     ensure!(create("trip")? == create("twin")?, "{}\n{}", create("trip")?, create("twin")?);
     let keys = "SELECT replace(pg_get_constraintdef(oid), ' DEFERRABLE', '') FROM pg_constraint \

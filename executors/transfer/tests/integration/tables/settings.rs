@@ -33,6 +33,12 @@ pub(super) fn local_time_zone_is_kept(servers: &Servers) -> Result<()> {
             ),
         )?;
         for query in ["", "query SELECT at, cast(at AS date) AS day FROM z"] {
+            if connection == "shop" && servers.is_mysql() {
+                let rejected = 79;
+                servers.copy(&format!("{url}/zv -> z.csv"), query, rejected, "occurs twice")?;
+                continue;
+            }
+
             servers.copy(&format!("{url}/zv -> z.csv"), query, 0, "4 rows")?;
             let found = servers.read("z.csv")?;
             let expected = "at,day\n2025-11-02 02:00:00.000001+00,2025-11-01\n2025-11-02 05:30:00+00,2025-11-02\n\
@@ -42,6 +48,18 @@ pub(super) fn local_time_zone_is_kept(servers: &Servers) -> Result<()> {
         servers.copy(&format!("pg://a -> {url}/zd"), "query SELECT 1 AS n; exact true", 0, "1 rows")?;
         servers.expect(connection, "SELECT count(*) FROM zd WHERE loaded < utc - INTERVAL '3' HOUR", "1")?;
     }
+
+    // MySQL rejects only the repeated hour, and both remedies give the stored instant.
+    for (query, expected) in [
+        ("query SELECT at FROM z WHERE day(at) = 1", "2025-11-02 02:00:00.000001+00"),
+        ("query SELECT unix_timestamp(at) AS at FROM z", "1762065000"),
+        ("", "2025-11-02 05:30:00+00\n2025-11-02 06:30:00+00"),
+    ] {
+        servers.copy("mysql://shop/z -> z.csv", query, 0, "rows")?;
+        let found = servers.read("z.csv")?;
+        ensure!(found.contains(expected), "{query}: {found}");
+    }
+
     servers.copy(
         "pg://a/z -> mysql://shop/zd",
         "verify read_back",
