@@ -18,7 +18,7 @@ pub(crate) mod exit;
 #[derive(Debug)]
 pub(crate) struct Failure {
     exit: Exit,
-    /// The error code, such as `E501`, or empty if there is none.
+    /// The error code, such as `E901`, or empty if there is none.
     code: String,
     message: String,
     /// Additional details, each printed on its own line.
@@ -273,13 +273,13 @@ mod tests {
     fn unreachable_error_lists_each_server() {
         let failure = Failure::from(Error::Unreachable { tried: tried() });
         insta::assert_snapshot!(failure.render(false), @r"
-        error[E501]: cannot reach any server
+        error[E901]: cannot reach any server
           http://a:7070: connection refused
           http://b:7070: connection refused
         help: start a server with `berth dev`, or specify one with --server host:port
         ");
         assert_eq!(failure.exit().number(), 7);
-        assert_eq!(failure.to_json()["error"]["code"], "E501");
+        assert_eq!(failure.to_json()["error"]["code"], "E901");
     }
 
     #[test]
@@ -287,7 +287,7 @@ mod tests {
         let failure = Failure::from(Error::NoLeader { tried: tried(), waited: Duration::from_secs(15) });
         let text = failure.render(false);
         assert!(
-            text.starts_with("error[E502]: the cluster had no leader for 15000 ms; nothing was applied\n"),
+            text.starts_with("error[E902]: the cluster had no leader for 15000 ms; nothing was applied\n"),
             "{text}"
         );
         assert!(text.contains("safe to retry"), "{text}");
@@ -299,7 +299,7 @@ mod tests {
         let failure = Failure::from(Error::OutcomeUnknown { key, tried: tried() });
         let text = failure.render(false);
         assert!(
-            text.starts_with("error[E504]: ") && text.contains(&format!("--idempotency-key {key}")),
+            text.starts_with("error[E904]: ") && text.contains(&format!("--idempotency-key {key}")),
             "{text}"
         );
         assert_eq!(failure.to_json()["error"]["idempotency_key"], key.to_string());
@@ -315,7 +315,7 @@ mod tests {
             Error::Overloaded { message: "busy".into(), retry_after: Duration::from_secs(1) },
         ] {
             let text = Failure::from(error.clone()).with_supplied_key(key).render(false);
-            assert!(text.starts_with("error[E504]: ") && !text.contains("nothing was applied"), "{text}");
+            assert!(text.starts_with("error[E904]: ") && !text.contains("nothing was applied"), "{text}");
             let text = Failure::from(error).after_write("cannot wait").render(false);
             assert!(!text.contains("nothing was applied") && !text.contains("safe to retry"), "{text}");
         }
@@ -324,7 +324,7 @@ mod tests {
     #[test]
     fn escapes_control_characters_from_servers() {
         let text = Failure::new(Exit::Other, Code::Internal, "a\x1b[2Jb\nc\rd").render(false);
-        assert_eq!(text, "error[E500]: a\\x1b[2Jb\n  c\\rd\n");
+        assert_eq!(text, "error[E900]: a\\x1b[2Jb\n  c\\rd\n");
     }
 
     #[test]

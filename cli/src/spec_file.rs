@@ -389,13 +389,13 @@ tasks:
         let parsed = berth_spec::parse(TEXT.as_bytes(), "two.yaml").unwrap();
         let violation = Violation {
             path: "tasks[1].resources.memory".into(),
-            code: "E402".into(),
+            code: "E802".into(),
             message: "no node has 1Gi".into(),
             help: None,
             warning: false,
         };
         let found = report(parsed, &[violation]).diagnostics;
-        assert_eq!((found[0].span.line, found[0].code.as_str()), (9, "E402"));
+        assert_eq!((found[0].span.line, found[0].code.as_str()), (9, "E802"));
     }
 
     #[test]
@@ -406,7 +406,7 @@ tasks:
             .load(file.path().to_str().unwrap())
             .unwrap_err()
             .render(false);
-        assert!(text.contains("E105") && text.contains("41,943,040 bytes"), "{text}");
+        assert!(text.contains("E705") && text.contains("41,943,040 bytes"), "{text}");
     }
 
     #[test]
@@ -419,7 +419,7 @@ tasks:
         let failure = parse(long(840_000).as_bytes(), "long.yaml").unwrap_err();
         assert_eq!(failure.exit(), Exit::InvalidSpec);
         let text = failure.render(false);
-        assert!(text.starts_with("error[E105]: the encoded spec is 840"), "{}", &text[..200]);
+        assert!(text.starts_with("error[E705]: the encoded spec is 840"), "{}", &text[..200]);
         assert!(text.contains("exceeds the limit of 786432"), "{}", &text[..200]);
     }
 

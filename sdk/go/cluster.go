@@ -88,7 +88,7 @@ func classify(err error, trailer metadata.MD) (bool, error) {
 		return status.Code(err) == codes.Unavailable || status.Code(err) == codes.DeadlineExceeded, err
 	}
 	// No leader, overloaded, and outcome unknown.
-	retryable := slices.Contains([]string{"E502", "E503", "E504"}, detail.Code)
+	retryable := slices.Contains([]string{"E902", "E903", "E904"}, detail.Code)
 	return retryable, fmt.Errorf("%s: %s", detail.Code, detail.Message)
 }
 

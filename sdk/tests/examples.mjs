@@ -39,7 +39,7 @@ describe("Go and TypeScript examples", () => {
 
   it("report an invalid token, an invalid spec and a failed run", async () => {
     for (const name of ["go", "typescript"]) {
-      await assert.rejects(example(name, shell("a", "true"), cluster.token.replace("_", "_x")), { stderr: /E404/ });
+      await assert.rejects(example(name, shell("a", "true"), cluster.token.replace("_", "_x")), { stderr: /E804/ });
       await assert.rejects(example(name, shell("a", "true", { tmeout: "1s" })), { stderr: /tmeout/ });
       await assert.rejects(example(name, shell("a", "exit 3")), { stderr: /did not succeed.*3/ });
     }

@@ -181,7 +181,7 @@ impl Report {
         text
     }
 
-    /// Returns the report as JSON. `code` is the diagnostic's code if there is exactly one, and E106
+    /// Returns the report as JSON. `code` is the diagnostic's code if there is exactly one, and E706
     /// otherwise.
     pub fn to_json(&self) -> serde_json::Value {
         let code = match self.diagnostics.as_slice() {

@@ -33,7 +33,7 @@ fn bad_files_report_the_code_in_their_name() {
         let name = name(&path);
         let report = parse(&fs::read(&path).unwrap(), &name).map(|parsed| parsed.job).expect_err(&name);
         let Some(code) = name.strip_prefix('e').and_then(|rest| rest.get(..3)) else { continue };
-        if matches!(code, "106" | "604") {
+        if matches!(code, "706" | "954") {
             continue;
         }
         let code = format!("E{code}");
@@ -96,8 +96,8 @@ fn options_that_cannot_apply_to_control_tasks_or_semaphores_are_rejected() {
 
 #[test]
 fn secrets_are_masked() {
-    let path = files("bad").into_iter().find(|path| name(path).starts_with("e207")).unwrap();
-    let report = parse(&fs::read(&path).unwrap(), "e207").map(|parsed| parsed.job).unwrap_err();
+    let path = files("bad").into_iter().find(|path| name(path).starts_with("e727")).unwrap();
+    let report = parse(&fs::read(&path).unwrap(), "e727").map(|parsed| parsed.job).unwrap_err();
     assert_eq!(report.count(Severity::Warning), 4);
     let text = format!("{}{}", report.render(true), report.to_json());
     for secret in ["hunter2", "AKIAABC", "OPENSSH"] {
@@ -107,9 +107,9 @@ fn secrets_are_masked() {
 
 #[test]
 fn json_report_matches_snapshot() {
-    let path = files("bad").into_iter().find(|path| name(path).starts_with("e106")).unwrap();
+    let path = files("bad").into_iter().find(|path| name(path).starts_with("e706")).unwrap();
     let report = parse(&fs::read(&path).unwrap(), "job.yaml").map(|parsed| parsed.job).unwrap_err();
-    insta::assert_snapshot!("e106_json", serde_json::to_string_pretty(&report.to_json()).unwrap());
+    insta::assert_snapshot!("e706_json", serde_json::to_string_pretty(&report.to_json()).unwrap());
 }
 
 #[test]

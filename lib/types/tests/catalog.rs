@@ -30,7 +30,7 @@ fn collect_files(dir: &Path, extensions: &[&str], found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Returns the words in `text` that look like error codes, such as `E402`.
+/// Returns the words in `text` that look like error codes, such as `E802`.
 fn codes_in(text: &str) -> BTreeSet<&str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let is_code = |word: &&str| {

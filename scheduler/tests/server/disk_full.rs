@@ -144,7 +144,7 @@ async fn submit_until_rejected(server: &Server, first: u128) {
     for key in first.. {
         match write(server, submit(key)).await {
             Err(detail) if detail.error() == ErrorCode::DiskFull => {
-                assert_eq!(detail.code, "E506");
+                assert_eq!(detail.code, "E906");
                 return;
             }
             other => assert!(started.elapsed() < DEADLINE, "{other:?}"),

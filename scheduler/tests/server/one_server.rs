@@ -297,7 +297,7 @@ async fn rejects_oversized_spec() {
     let mut jobs = JobsClient::new(cluster.channel.clone());
     let rejected = jobs.submit(request(&spec)).await.unwrap_err();
     let detail = status::from_status(&rejected).unwrap();
-    assert_eq!((detail.error(), detail.code.as_str()), (v1::ErrorCode::Invalid, "E105"), "{detail:?}");
+    assert_eq!((detail.error(), detail.code.as_str()), (v1::ErrorCode::Invalid, "E705"), "{detail:?}");
     assert!(detail.message.contains("exceeds the limit of 786432"), "{detail:?}");
     // A spec just below the limit fits in a log entry.
     spec.tasks[0].env.truncate(13);

@@ -81,7 +81,7 @@ async fn leader_without_quorum_reports_unknown_outcome_in_time() {
     });
     let started = Instant::now();
     let error = write(&server, Some(RequestId(1)), tenant).await.unwrap_err();
-    assert_eq!((error.error(), error.code.as_str()), (ErrorCode::OutcomeUnknown, "E504"), "{error:?}");
+    assert_eq!((error.error(), error.code.as_str()), (ErrorCode::OutcomeUnknown, "E904"), "{error:?}");
     assert!(started.elapsed() < CLIENT_TIMEOUT, "after {:?}", started.elapsed());
     tasks.begin_shutdown();
     tokio::time::timeout(DEADLINE, server.join()).await.unwrap().unwrap();

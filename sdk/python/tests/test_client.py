@@ -31,7 +31,7 @@ def test_invalid_spec_lists_all_errors_with_lines(client: berth.Client) -> None:
     text = "apiVersion: berth/v1\nkind: Job\nname: a\npriorty: 1\ntasks: [{name: a, fake: {}, after: [b]}]"
     with pytest.raises(berth.Invalid, match=r"wrong\.yaml:4:1") as raised:
         client.apply(berth.Spec(text, "wrong.yaml"))
-    assert [violation.code for violation in raised.value.violations] == ["E101", "E204"]
+    assert [violation.code for violation in raised.value.violations] == ["E701", "E724"]
 
 
 def test_server_side_validation(client: berth.Client) -> None:
@@ -39,7 +39,7 @@ def test_server_side_validation(client: berth.Client) -> None:
     job.add("work", **fake())
     with pytest.raises(berth.Invalid, match=r"after\.jobs.*absent"):
         client.validate(job)
-    with pytest.warns(berth.SpecWarning, match="E207"):
+    with pytest.warns(berth.SpecWarning, match="E727"):
         client.validate(shell("literal-secret", "true", env={"DB_PASSWORD": "hunter2hunter2"}))
 
 

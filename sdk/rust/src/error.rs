@@ -87,7 +87,7 @@ pub struct ServerFailure {
 /// A server's rejection of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
-    /// The error code, such as `E402`. May be empty.
+    /// The error code, such as `E802`. May be empty.
     pub code: String,
     /// Human-readable description.
     pub message: String,

@@ -78,7 +78,7 @@ pub(crate) struct StartArgs {
     /// Show what would run, without starting anything
     #[arg(long, conflicts_with_all = ["wait", "key"])]
     pub(crate) dry_run: bool,
-    /// Idempotency key, to safely retry a request whose outcome is unknown (error E504)
+    /// Idempotency key, to safely retry a request whose outcome is unknown (error E904)
     #[arg(long = "idempotency-key", value_name = "KEY")]
     pub(crate) key: Option<IdempotencyKey>,
     #[command(flatten)]

@@ -96,7 +96,7 @@ pub(crate) enum Job {
     Stop {
         #[command(flatten)]
         job: JobArg,
-        /// Idempotency key, to safely retry a request whose outcome is unknown (error E504)
+        /// Idempotency key, to safely retry a request whose outcome is unknown (error E904)
         #[arg(long = "idempotency-key", value_name = "KEY")]
         key: Option<IdempotencyKey>,
     },

@@ -289,7 +289,7 @@ mod tests {
         let preview = preview(&["--cron", "0 0 * * FRI-MON"]);
         let failure = preview.fire_times(&preview.when(), None).unwrap_err();
         insta::assert_snapshot!(failure.render(false), @r"
-        error[E301]: the range `FRI-MON` is reversed
+        error[E741]: the range `FRI-MON` is reversed
         help: split it into two ranges: `FRI-SAT,SUN-MON`
         ");
     }

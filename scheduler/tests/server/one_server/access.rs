@@ -116,18 +116,18 @@ fn start_request(tenant: &str, spec_tenant: &str, key: u8) -> v1::SubmitRequest 
     v1::SubmitRequest { tenant: tenant.into(), ..submission(&spec, true, key) }
 }
 
-/// Returns the `ErrorCode` of a failed response, and the user-facing code, such as `E402`.
+/// Returns the `ErrorCode` of a failed response, and the user-facing code, such as `E802`.
 fn failure<T: std::fmt::Debug>(result: Result<T, Status>) -> (ErrorCode, String) {
     let detail = status::from_status(&result.unwrap_err()).expect("the status has error details");
     (detail.error(), detail.code)
 }
 
 fn denied() -> (ErrorCode, String) {
-    (ErrorCode::Denied, "E403".to_owned())
+    (ErrorCode::Denied, "E803".to_owned())
 }
 
 fn no_such_run() -> (ErrorCode, String) {
-    (ErrorCode::UnknownRun, "E403".to_owned())
+    (ErrorCode::UnknownRun, "E803".to_owned())
 }
 
 /// Returns each handler's expected response to an empty request: an error code, or `None` for success.

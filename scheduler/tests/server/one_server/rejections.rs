@@ -38,7 +38,7 @@ async fn submit_all_with_retries(change: impl FnOnce(Config) -> Config) -> u32 {
             while let Err(error) = submit(&cluster, number).await {
                 assert_eq!(error.code(), Code::ResourceExhausted, "{error}");
                 let detail = status::from_status(&error).unwrap();
-                assert_eq!((detail.error(), detail.code.as_str()), (ErrorCode::Overloaded, "E503"));
+                assert_eq!((detail.error(), detail.code.as_str()), (ErrorCode::Overloaded, "E903"));
                 let pause =
                     detail.retry_after_ms.filter(|pause| *pause > 0).expect("the error has a retry delay");
                 tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -96,7 +96,7 @@ async fn duplicate_request_gets_original_reply_despite_admission() {
     let mut agent = FakeAgent::connect(&cluster.channel, "n1").await;
     agent.next().await;
     let rejected = status::from_status(&jobs.submit(request(2)).await.unwrap_err()).unwrap();
-    assert_eq!((rejected.error(), rejected.code.as_str()), (ErrorCode::NeverFits, "E402"), "{rejected:?}");
+    assert_eq!((rejected.error(), rejected.code.as_str()), (ErrorCode::NeverFits, "E802"), "{rejected:?}");
     let again = jobs.submit(request(1)).await.unwrap().into_inner();
     assert_eq!((again.run, again.version), (first.run, first.version));
     cluster.tasks.begin_shutdown();
@@ -117,7 +117,7 @@ async fn rejects_invalid_schedule_and_lists_next_times() {
     let detail = status::from_status(&rejected).unwrap();
     let paths: Vec<(&str, &str)> =
         detail.violations.iter().map(|invalid| (&*invalid.path, &*invalid.code)).collect();
-    assert_eq!(paths, [("schedule.timezone", "E302"), ("schedule.except.cron[1]", "E301")]);
+    assert_eq!(paths, [("schedule.timezone", "E742"), ("schedule.except.cron[1]", "E741")]);
 
     spec.schedule = Some(Schedule { count: Some(3), ..Schedule::new(when, Overlap::Skip) });
     jobs.submit(submission(&spec, false, 1)).await.unwrap();

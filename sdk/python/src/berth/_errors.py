@@ -80,7 +80,7 @@ class OutcomeUnknown(Error):
     """The request may have been applied. To retry it safely, pass this error's `idempotency_key`."""
 
     def __init__(self, message: str, idempotency_key: str = "", run: str | None = None) -> None:
-        super().__init__(message, "E504")
+        super().__init__(message, "E904")
         self.idempotency_key = idempotency_key
         self.run = run
         """The run ID, if the run is known to have started."""
@@ -97,7 +97,7 @@ class RunFailed(Error):
             f"\n  {step.name}: {format_reason(step.first_failure)}{step.note and ': '}{step.note}"
             for step in failed
         )
-        super().__init__(f"run {run.id} of {run.tenant}/{run.job}: {run.reason}{steps}", "E601")
+        super().__init__(f"run {run.id} of {run.tenant}/{run.job}: {run.reason}{steps}", "E951")
         self.run = run
 
     def __reduce__(self) -> tuple[object, ...]:

@@ -52,7 +52,7 @@ class RetryState:
         self._tried_since_backoff: set[str] = set()
         self._backoff_s = _BACKOFF_INITIAL_S
         self._maybe_applied = False
-        self._code = "E501"
+        self._code = "E901"
 
     def on_failure(
         self, address: str, failure: TransportError | GRPCError, remaining_s: float
@@ -81,11 +81,11 @@ class RetryState:
 
     def _on_rejection(self, address: str, detail: wire.ErrorDetail) -> NextAttempt:
         if detail.error in _LEADER_ERRORS:
-            self._code = "E502"
+            self._code = "E902"
             self._maybe_applied |= detail.error == wire.ERROR_CODE_OUTCOME_UNKNOWN
             return self._next_server(address, detail.leader_address.removeprefix("http://"))
         if detail.error == wire.ERROR_CODE_OVERLOADED:
-            self._code = "E503"
+            self._code = "E903"
             return NextAttempt(address, detail.retry_after_ms / 1000 or _BACKOFF_MAX_S)
         error = from_detail(detail)
         # These come from a bug or from a check before the Raft log, so an earlier attempt may have applied.

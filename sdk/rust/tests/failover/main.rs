@@ -31,7 +31,7 @@ async fn unreachable_cluster_reports_each_server() {
     let Error::Unreachable { tried } = &error else { panic!("{error:?}") };
     let reasons: Vec<_> = tried.iter().map(|t| (t.endpoint.clone(), t.reason.as_str())).collect();
     assert_eq!(reasons, endpoints.map(|endpoint| (format!("http://{endpoint}"), "connection refused")));
-    assert_eq!(error.code(), "E501");
+    assert_eq!(error.code(), "E901");
     assert!(error.is_retryable());
 }
 
@@ -82,7 +82,7 @@ async fn overload_delay_beyond_deadline_is_an_error() {
         matches!(error, Error::Overloaded { retry_after, .. } if retry_after == Duration::from_secs(60)),
         "{error:?}"
     );
-    assert_eq!(error.code(), "E503");
+    assert_eq!(error.code(), "E903");
 }
 
 #[tokio::test]
@@ -107,7 +107,7 @@ async fn unknown_outcome_returns_the_key() {
 async fn outcome_of_supplied_key_is_unknown_until_a_leader_answers() {
     let key = IdempotencyKey::random();
     let failures =
-        [(Step::Fail(ErrorCode::NoLeader), "E502"), (Step::Overloaded(Duration::from_secs(60)), "E503")];
+        [(Step::Fail(ErrorCode::NoLeader), "E902"), (Step::Overloaded(Duration::from_secs(60)), "E903")];
     for (step, code_without_key) in failures {
         let server = ScriptedServer::start(vec![step; 1000]).await;
         let client =
@@ -116,7 +116,7 @@ async fn outcome_of_supplied_key_is_unknown_until_a_leader_answers() {
         assert!(matches!(error, Error::OutcomeUnknown { key: k, .. } if k == key), "{error:?}");
         let error = client.submit(Submit::job("acme", "nightly")).await.unwrap_err();
         // An attempt that the deadline cuts short is in doubt whatever its key.
-        assert!([code_without_key, "E504"].contains(&error.code()), "{error:?}");
+        assert!([code_without_key, "E904"].contains(&error.code()), "{error:?}");
     }
     let server = ScriptedServer::start([Step::Fail(ErrorCode::NeverFits)]).await;
     let error =

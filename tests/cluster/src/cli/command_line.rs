@@ -204,7 +204,7 @@ fn unreachable_error_lists_each_server() {
         let unreachable = [ports::free().to_string(), ports::free().to_string()];
         let arguments = ["node", "list", "--request-timeout", "500ms", "--server", &unreachable.join(",")];
         let output = cluster.berth(&arguments)?;
-        check_output(&output, 7, &["E501", &unreachable[0], &unreachable[1], "refused"])?;
+        check_output(&output, 7, &["E901", &unreachable[0], &unreachable[1], "refused"])?;
 
         // One reachable server is enough.
         let output = cluster.berth(&[

@@ -234,7 +234,7 @@ fn restore_repeats_no_work_and_fences_former_servers() {
         ensure!(fixture.count_starts("stopped")? == 0, "a task was stopped before the resume");
         let unknown = "0".repeat(26);
         for command in ["run show", "run cancel", "logs", "why"] {
-            check_output(&fixture.berth(&format!("{command} {unknown}"))?, 7, &["E507", "operator resume"])?;
+            check_output(&fixture.berth(&format!("{command} {unknown}"))?, 7, &["E907", "operator resume"])?;
         }
         check_output(&fixture.berth(&format!("run wait {unknown} --timeout 1s"))?, 8, &[])?;
         fixture.run_ok("operator resume --yes", &["gone", "default/stray"])?;

@@ -30,7 +30,7 @@ fn rejects_unschedulable_jobs_and_queues_jobs_over_quota() {
         check_never_fits(cluster, "default", "64", &["the largest node has 2", "64 cpu"])?;
         let error = client.submit(Submit::spec(specs::shell("sdk", 1, "64", "true")?)).await;
         let error = error.expect_err("SDK submissions are rejected too");
-        ensure!(error.code() == "E402" && error.to_string().contains("the largest node has 2"), "{error}");
+        ensure!(error.code() == "E802" && error.to_string().contains("the largest node has 2"), "{error}");
         check_out_of_range(cluster)?;
         check_queued_over_quota(cluster).await
     });
@@ -39,7 +39,7 @@ fn rejects_unschedulable_jobs_and_queues_jobs_over_quota() {
 /// Checks that every subcommand rejects the spec with these messages, and that no job is registered.
 fn check_never_fits(cluster: &Cluster, tenant: &str, cpu: &str, parts: &[&str]) -> Result<()> {
     write(cluster, "never", tenant, cpu, "true")?;
-    let all: Vec<&str> = ["E402", "never.yaml:9", "^", "help:"].iter().chain(parts).copied().collect();
+    let all: Vec<&str> = ["E802", "never.yaml:9", "^", "help:"].iter().chain(parts).copied().collect();
     for (subcommand, exit) in [("validate", 3), ("apply", 6), ("run", 6)] {
         check_output(&cluster.berth(&["job", subcommand, "never.yaml"])?, exit, &all)?;
     }
@@ -52,7 +52,7 @@ fn check_out_of_range(cluster: &Cluster) -> Result<()> {
     fs::write(&path, fs::read_to_string(&path)?.replace("kind: Job", "kind: Jop"))?;
     for subcommand in ["validate", "apply", "run"] {
         let parts =
-            ["E202", "the largest node in this cluster has 2 cpu", "vast.yaml:9", "vast.yaml:2", "Jop"];
+            ["E722", "the largest node in this cluster has 2 cpu", "vast.yaml:9", "vast.yaml:2", "Jop"];
         check_output(&cluster.berth(&["job", subcommand, "vast.yaml"])?, 3, &parts)?;
     }
     let output = cluster.berth(&["job", "validate", "vast.yaml", "-o", "json"])?;
@@ -75,7 +75,7 @@ async fn check_queued_over_quota(cluster: &Cluster) -> Result<()> {
 
     write(cluster, "second", "small", "500m", "true")?;
     let quota = ["tenant small uses 900m of its 1 cpu", "requested 500m"];
-    let all: Vec<&str> = ["E401", "warning", "accepted and queued first:", "second.yaml:9"]
+    let all: Vec<&str> = ["E801", "warning", "accepted and queued first:", "second.yaml:9"]
         .iter()
         .chain(&quota)
         .copied()
@@ -85,7 +85,7 @@ async fn check_queued_over_quota(cluster: &Cluster) -> Result<()> {
     check_output(&output, 0, &all)?;
     let run = String::from_utf8(output.stdout)?;
     check_output(&cluster.berth(&["run", "show", run.trim()])?, 0, &quota)?;
-    let behind = ["E401", "behind 1 other task of this tenant"];
+    let behind = ["E801", "behind 1 other task of this tenant"];
     check_output(&cluster.berth(&["job", "validate", "second.yaml"])?, 0, &behind)?;
     fs::write(gate, "")?;
     check_output(&cluster.berth(&["run", "wait", run.trim()])?, 0, &["succeeded"])

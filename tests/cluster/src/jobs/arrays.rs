@@ -62,7 +62,7 @@ async fn prepare(cluster: &mut Cluster, tasks: &str) -> Result<PathBuf> {
 fn each_task_receives_its_own_values() {
     with_cluster(1, async |cluster| {
         let dir = prepare(cluster, OUTPUTS).await?;
-        let warning = ["E209", "OUTPUT_ROW"];
+        let warning = ["E729", "OUTPUT_ROW"];
         check_output(&cluster.berth(&["job", "validate", "job.yaml"])?, 0, &warning)?;
         check_output(&cluster.berth(&["job", "apply", "job.yaml"])?, 0, &warning)?;
         check_output(&cluster.berth(&["job", "run", "j", "--wait"])?, 20, &[])?;

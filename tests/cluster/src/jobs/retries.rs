@@ -58,7 +58,7 @@ fn retry_reruns_only_failed_tasks() {
         check_output(
             &cluster.berth(&["run", "retry", &run])?,
             6,
-            &["E409", "has no failed tasks", "--from TASK"],
+            &["E809", "has no failed tasks", "--from TASK"],
         )?;
         check_output(
             &cluster.berth(&["run", "retry", &run, "--from", "nothing"])?,

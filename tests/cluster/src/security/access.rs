@@ -31,8 +31,8 @@ fn rejects_unauthenticated_requests() {
             &["token", "create", "me", "--role", "operator"],
         ];
         for command in commands {
-            check_output(&secure.with_token("", command)?, 5, &["E404", "no token", "berth login"])?;
-            check_output(&secure.with_token("berth_wrong", command)?, 5, &["E404", "invalid token"])?;
+            check_output(&secure.with_token("", command)?, 5, &["E804", "no token", "berth login"])?;
+            check_output(&secure.with_token("berth_wrong", command)?, 5, &["E804", "invalid token"])?;
             if require_root() {
                 let program = secure.dir.join("berth");
                 if !program.exists() {
@@ -45,7 +45,7 @@ fn rejects_unauthenticated_requests() {
                     reason = "a test process is small, and forks fast enough"
                 )]
                 let output = nobody.args(command).stdin(Stdio::null()).uid(NOBODY).gid(NOBODY).output()?;
-                check_output(&output, 5, &["E404", "65534", "has no access"])?;
+                check_output(&output, 5, &["E804", "65534", "has no access"])?;
             }
         }
         Ok(())

@@ -35,7 +35,7 @@ pub(crate) struct Apply {
     /// Name by which --prune recognizes the directory [default: its Git remote and path]
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     source: Option<String>,
-    /// Idempotency key, to safely retry a request whose outcome is unknown (error E504)
+    /// Idempotency key, to safely retry a request whose outcome is unknown (error E904)
     #[arg(long = "idempotency-key", value_name = "KEY", conflicts_with = "plan")]
     key: Option<IdempotencyKey>,
     #[command(flatten)]

@@ -35,7 +35,7 @@ pub(crate) struct Run {
     /// Wait for the run to finish; exits with code 20 if it does not succeed
     #[arg(long)]
     wait: bool,
-    /// Idempotency key, to safely retry a request whose outcome is unknown (error E504)
+    /// Idempotency key, to safely retry a request whose outcome is unknown (error E904)
     #[arg(long = "idempotency-key", value_name = "KEY")]
     key: Option<IdempotencyKey>,
     /// Set a job parameter (repeatable); a list is a JSON array

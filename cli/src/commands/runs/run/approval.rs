@@ -29,7 +29,7 @@ pub(crate) struct Decide {
     /// Reason for the decision, shown with the run and in the audit log
     #[arg(long, value_name = "TEXT")]
     comment: Option<String>,
-    /// Idempotency key, to safely retry a request whose outcome is unknown (error E504)
+    /// Idempotency key, to safely retry a request whose outcome is unknown (error E904)
     #[arg(long = "idempotency-key", value_name = "KEY", requires = "task")]
     key: Option<IdempotencyKey>,
 }

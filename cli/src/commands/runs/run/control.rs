@@ -30,7 +30,7 @@ pub(crate) struct Cancel {
     /// Kill the running tasks without waiting for their `stop_grace`; implies --skip-finally
     #[arg(long)]
     force: bool,
-    /// Idempotency key, to safely retry a request whose outcome is unknown (error E504)
+    /// Idempotency key, to safely retry a request whose outcome is unknown (error E904)
     #[arg(long = "idempotency-key", value_name = "KEY")]
     key: Option<IdempotencyKey>,
 }
@@ -99,7 +99,7 @@ pub(crate) struct Mark {
     /// Reason for the change, shown with the task
     #[arg(long, value_name = "TEXT")]
     note: String,
-    /// Idempotency key, to safely retry a request whose outcome is unknown (error E504)
+    /// Idempotency key, to safely retry a request whose outcome is unknown (error E904)
     #[arg(long = "idempotency-key", value_name = "KEY")]
     key: Option<IdempotencyKey>,
 }
@@ -146,7 +146,7 @@ pub(crate) struct Retry {
     /// Wait for the runs to finish; exits with code 20 if any does not succeed
     #[arg(long)]
     wait: bool,
-    /// Idempotency key, to safely retry a request whose outcome is unknown (error E504)
+    /// Idempotency key, to safely retry a request whose outcome is unknown (error E904)
     #[arg(long = "idempotency-key", value_name = "KEY")]
     key: Option<IdempotencyKey>,
     /// With --wait, exit with code 8 after this long; the runs continue

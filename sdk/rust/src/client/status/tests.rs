@@ -31,10 +31,10 @@ fn overload_is_retried_after_the_hinted_delay() {
 
 #[test]
 fn rejection_keeps_the_server_error_code() {
-    let verdict = classify(&status(ErrorCode::NeverFits, |d| d.code = "E402".into()));
+    let verdict = classify(&status(ErrorCode::NeverFits, |d| d.code = "E802".into()));
     let Verdict::Rejected(error) = verdict else { panic!("{verdict:?}") };
     assert!(matches!(*error, Error::NeverFits(_)), "{error:?}");
-    assert_eq!((error.code(), error.to_string().as_str()), ("E402", "why"));
+    assert_eq!((error.code(), error.to_string().as_str()), ("E802", "why"));
     assert!(!error.is_retryable());
 }
 
