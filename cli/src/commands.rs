@@ -16,7 +16,7 @@ mod shutdown;
 use std::ffi::OsString;
 use std::pin::pin;
 
-use crate::commands::access::login;
+use crate::commands::access::{ca, login};
 use crate::commands::cli::{Cli, Command, help};
 use crate::commands::jobs::explain;
 #[cfg(not(feature = "daemons"))]
@@ -85,6 +85,7 @@ async fn dispatch(cli: Cli, session: &Session) -> Result<Exit, Failure> {
         Command::Token(token) => Box::pin(token.run(session)).await,
         Command::Login(login) => Box::pin(login.run(session)).await,
         Command::Whoami => Box::pin(login::who_am_i(session)).await,
+        Command::Ca => Box::pin(ca::run(session)).await,
         Command::Context(context) => context.run(session),
         Command::Audit(audit) => Box::pin(audit.run(session)).await,
         Command::Volume(volume) => Box::pin(volume.run(session)).await,

@@ -65,6 +65,8 @@ impl Sections for Settings {
         ("server.ui_url", Kind::String),
         ("server.ui_certificate", Kind::String),
         ("server.ui_key", Kind::String),
+        ("server.grpc_certificate", Kind::String),
+        ("server.grpc_key", Kind::String),
         ("server.backup.to", Kind::String),
         ("server.backup.connection_file", Kind::String),
         ("server.backup.interval", Kind::String),
@@ -151,6 +153,11 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     }
     if let Err((key, message)) = server.backup.check() {
         report(key, Some(message.to_owned()));
+    }
+    match (&server.grpc_certificate, &server.grpc_key) {
+        (Some(_), None) => report("server.grpc_certificate", Some("requires `server.grpc_key`".to_owned())),
+        (None, Some(_)) => report("server.grpc_key", Some("requires `server.grpc_certificate`".to_owned())),
+        (Some(_), Some(_)) | (None, None) => {}
     }
     report("server.election_timeout", server.raft().err());
     let message =

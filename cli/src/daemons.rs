@@ -18,7 +18,7 @@ use berth_agent::network::{self, ServiceNetwork};
 use berth_agent::runtime::{self, Deps, SecretClient, executor_events};
 use berth_agent::servers::saved_servers;
 use berth_agent::supervisor::retention::Retention;
-use berth_client::{Credentials, IdempotencyKey, JoinedServer};
+use berth_client::{IdempotencyKey, JoinedServer};
 use berth_daemon::datadir::{self, DataDir};
 use berth_daemon::metrics::{Endpoint, Health, Registry, Status};
 use berth_daemon::open_files;
@@ -34,7 +34,7 @@ use berth_scheduler::leader;
 use berth_scheduler::raft_log::rate_limit::RateLimit;
 use berth_scheduler::server::Server;
 use berth_shim::process::Process;
-use berth_tls::Dialer;
+use berth_tls::{CertificateFiles, Credentials, Dialer};
 use berth_types::id::ClusterId;
 use tokio_util::sync::CancellationToken;
 
@@ -109,6 +109,7 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
     let existing_id = config.data_dir.join(INITIALIZED_MARKER).exists().then_some(config.id);
     let address = config.peer_listen.to_string();
     let joined = join::server(&keys, &address, existing_id, config.standby, config.join.as_deref()).await?;
+    let certificate_paths = config.grpc_certificate.clone().zip(config.grpc_key.clone());
     let settings = scheduler::Config {
         data_dir: config.data_dir.clone(),
         listen: config.listen,
@@ -117,6 +118,7 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
         peer_listen: config.peer_listen,
         insecure: config.insecure,
         init_tls: config.init_tls,
+        grpc_certificate: certificate_paths.map(|(chain, key)| CertificateFiles { chain, key }),
         bootstrap: bootstrap_mode(config, joined)?,
         leader: leader::Config::default(),
         raft: config.raft().map_err(|reason| Failure::usage(format!("server.election_timeout: {reason}")))?,
@@ -201,7 +203,7 @@ pub(crate) async fn start_agent(
     let keys = join::agent(&data_dir.path().join(KEYS), &name, config.join.as_deref()).await?;
     let servers = server_addresses(config, keys.as_deref());
     let dialer = match &keys {
-        Some(keys) => Dialer::trusting(keys.fingerprint(), Some(keys))?,
+        Some(keys) => berth_tls::dialer(keys.fingerprint(), Some(keys))?,
         None => Dialer::Plain,
     };
     let config = &config::Agent { servers: servers.clone(), ..config.clone() };

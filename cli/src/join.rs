@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use berth_agent::servers::save_servers;
-use berth_client::{Client, Config, Credentials, Error, HostKey, Identity, JoinedServer};
+use berth_client::internal::IssuedCertificate;
+use berth_client::{Client, Config, Error, JoinedServer};
 use berth_durable::write_private_file;
 use berth_proto::bearer;
-use berth_tls::Dialer;
+use berth_tls::{CredentialBundle, Credentials, Dialer, HostKey, Identity, Keyring, SignedEpoch};
 use berth_types::id::TokenHash;
 
 use crate::failure::Failure;
@@ -31,7 +32,7 @@ impl JoinToken {
             return true;
         }
         // The CA may have been rotated while this host was off. The servers' chain then leads to the old one.
-        let Ok(dialer) = Dialer::trusting(keys.fingerprint(), None) else { return false };
+        let Ok(dialer) = berth_tls::dialer(keys.fingerprint(), None) else { return false };
         for server in &self.servers {
             if let Ok(Ok(_)) = tokio::time::timeout(CONNECT_RETRY_TIMEOUT, dialer.connect(server)).await {
                 return true;
@@ -47,6 +48,15 @@ impl JoinToken {
     /// Returns a client configuration that authenticates with the token.
     fn config(&self) -> Config {
         Config::new(&self.servers).token(&self.token)
+    }
+
+    /// Returns a dialer that presents `keys`. It trusts the token's CA, which may be newer than theirs.
+    fn dialer(&self, keys: &Credentials) -> Result<Dialer, Failure> {
+        let ca = match bearer::split_token(&self.token).1 {
+            Some(fingerprint) => fingerprint.parse().map_err(|_| invalid_token(&self.text()))?,
+            None => keys.fingerprint(),
+        };
+        Ok(berth_tls::dialer(ca, Some(keys))?)
     }
 
     /// Tries each server in turn, because some may not have TLS certificates yet.
@@ -132,12 +142,16 @@ async fn join_as_node(
     current: Option<Arc<Credentials>>,
 ) -> Result<Option<Arc<Credentials>>, Failure> {
     let key = HostKey::create().map_err(credentials_error)?;
-    let config = Config { keys: current.clone(), ..join_token.config() };
-    let joined = join_token.call_any(config, async |client| client.join_node(node, &key).await).await?;
+    let dialer = current.as_deref().map(|keys| join_token.dialer(keys)).transpose()?;
+    let config = Config { dialer, ..join_token.config() };
+    let joined =
+        join_token.call_any(config, async |client| client.join_node(node, key.public_key()).await).await?;
+    let issued = joined.issued.map(bundle).transpose()?;
+
     // List the join token's servers first, since they are known to be reachable from here.
     let others = joined.servers.into_iter().filter(|server| !join_token.servers.contains(server));
     save_servers(dir, &join_token.servers.iter().cloned().chain(others).collect::<Vec<_>>())?;
-    let installed = joined.credentials.map(|bundle| Credentials::install(dir, &key, &bundle)).transpose();
+    let installed = issued.map(|bundle| Credentials::install(dir, &key, &bundle)).transpose();
     let installed = installed.map_err(credentials_error)?.map(Arc::new);
     write_private_file(&dir.join(JOINED_WITH), join_token.hash().as_bytes())?;
     Ok(installed.or(current))
@@ -184,7 +198,10 @@ pub(crate) async fn server(
     let key_pair = HostKey::create().map_err(credentials_error)?;
     let (mut credentials, member) = join_token
         .call_any(join_token.config(), async |client| {
-            client.join_server(address, existing_id, standby, &key_pair).await
+            let (issued, member) =
+                client.join_server(address, existing_id, standby, key_pair.public_key()).await?;
+            let signed_epoch = client.config().epoch.text().as_deref().and_then(SignedEpoch::parse);
+            Ok((CredentialBundle { signed_epoch, ..bundle(issued)? }, member))
         })
         .await?;
     if existing_id.is_some() && saved.is_none() && credentials.signed_epoch.is_some() {
@@ -198,9 +215,12 @@ pub(crate) async fn server(
     // The new certificate authenticates this server as a member, which lets it fetch the servers' shared
     // keys.
     let staging = dir.join(STAGING);
-    let keys = Arc::new(Credentials::install(&staging, &key_pair, &credentials).map_err(credentials_error)?);
-    let as_member = Config { keys: Some(keys), ..Config::new(&join_token.servers) };
-    credentials.keyring = join_token.call_any(as_member, async |client| client.server_keys().await).await?;
+    let keys = Credentials::install(&staging, &key_pair, &credentials).map_err(credentials_error)?;
+    let dialer = berth_tls::dialer(keys.fingerprint(), Some(&keys))?;
+    let as_member = Config { dialer: Some(dialer), ..Config::new(&join_token.servers) };
+    let keyring = join_token.call_any(as_member, async |client| client.server_keys().await).await?;
+    credentials.keyring = decode_keyring(&keyring)?;
+
     let was_member = existing_id.is_some() && saved.is_none();
     if !was_member {
         // Write the credentials last: once they exist, the server starts without a join token.
@@ -213,6 +233,16 @@ pub(crate) async fn server(
         return Ok(None);
     }
     Ok(Some(member))
+}
+
+fn bundle(issued: IssuedCertificate) -> Result<CredentialBundle, Error> {
+    let certificate = issued.certificate.to_vec();
+    let keyring = decode_keyring(&issued.keyring)?;
+    Ok(CredentialBundle { certificate, keyring, signed_epoch: None })
+}
+
+fn decode_keyring(bytes: &[u8]) -> Result<Keyring, Error> {
+    Keyring::decode(bytes).map_err(|_| Error::Malformed { what: "the keyring" })
 }
 
 fn format_member(member: &JoinedServer) -> String {

@@ -7,12 +7,12 @@ pub(crate) mod local_socket;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use berth_client::{Client, Config};
+use berth_client::{Client, Config, Error};
 use tokio::time::sleep;
 
 use crate::args::duration::DurationArg;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Output, warn};
 use crate::session::contexts::Contexts;
 use crate::session::global::{DEFAULT_SERVER, Global};
 
@@ -77,7 +77,15 @@ impl Session {
         let config = Config::new(cache::last_server_first(servers)).deadline(deadline);
         let token = self.global.token().or(token);
         let epoch = cache::load_epoch(token.as_deref());
-        Ok(Config { token, epoch, refused_timeout: timeout.unwrap_or(CONNECT_RETRY_TIMEOUT), ..config })
+        // With JSON output, stderr holds nothing but the error document.
+        let on_outage: Option<fn(&Error)> = if self.output.is_json() { None } else { Some(report_outage) };
+        Ok(Config {
+            token,
+            epoch,
+            refused_timeout: timeout.unwrap_or(CONNECT_RETRY_TIMEOUT),
+            on_outage,
+            ..config
+        })
     }
 
     /// After a short delay, reports which servers the command is waiting for, unless one has responded.
@@ -104,6 +112,12 @@ impl Session {
         let deadline = config.deadline.min(timeout);
         Ok(Client::connect(config.deadline(deadline))?)
     }
+}
+
+/// Tells the user why a wait or stream makes no progress.
+fn report_outage(error: &Error) {
+    let cause = berth_spec::escape(&error.to_string());
+    warn(&format!("lost contact with the cluster; still waiting: {cause}"));
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 mod pins;
 mod python;
+mod spec_dir;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -9,14 +10,17 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use berth_client::{Upload, Violation, too_large, with_spec_dir};
+use berth_client::{Error, Upload, Violation, api};
+use berth_proto::convert::job_spec;
 use berth_spec::limits::TEXT_BYTES_MAX;
 use berth_spec::{Code, Diagnostic, Parsed, Report, Severity};
 use berth_types::job_spec::JobSpec;
+use berth_types::job_spec::upload::Manifest;
 use berth_types::name::pluralize;
 
 pub(crate) use self::pins::Pinner;
 use self::python::Python;
+pub(crate) use self::spec_dir::with_spec_dir;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::{Output, units};
@@ -163,13 +167,13 @@ impl Loader {
         let words =
             BTreeSet::from_iter(definition.split(|c: char| !c.is_alphanumeric() && !"._-".contains(c)));
         let mut specs = BTreeSet::new();
-        for path in upload.files().iter().map(|file| &file.path) {
+        for path in upload.paths() {
             let name = path.rsplit('/').next().unwrap_or(path);
             if [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end))
                 && !words.contains(name)
                 && berth_spec::is_spec(&read_text(&root.join(path).to_string_lossy())?)
             {
-                specs.insert(path.clone());
+                specs.insert(path.to_owned());
             }
         }
         if !specs.is_empty() {
@@ -178,7 +182,8 @@ impl Loader {
             "note: service `{}` does not get the specs ({names}), so that editing them restarts nothing; to keep one, \
              name it in `env`", service.name)));
         }
-        Ok(upload.leave_out(&specs)?)
+        upload.leave_out(&specs);
+        Ok(())
     }
 
     fn load_python(&mut self, file: &str) -> Result<Vec<Spec>, Failure> {
@@ -207,6 +212,12 @@ impl Loader {
     fn read_directory(&mut self, dir: &Path) -> Result<Arc<Upload>, Failure> {
         if !self.directories.contains_key(dir) {
             let upload = Upload::read(dir)?;
+            // Apply the servers' rules for paths now, so that offline validation covers them too.
+            Manifest::decode(&upload.manifest()).map_err(|error| Error::Invalid {
+                message: format!("cannot upload {}: {error}", dir.display()),
+                violations: Vec::new(),
+            })?;
+
             self.describe(dir, &upload);
             self.directories.insert(dir.to_owned(), Arc::new(upload));
         }
@@ -214,8 +225,8 @@ impl Loader {
     }
 
     fn describe(&self, dir: &Path, upload: &Upload) {
-        let count = pluralize(upload.files().len(), "file");
-        let size = units::bytes(upload.files().iter().map(|file| file.content.size).sum());
+        let count = pluralize(upload.paths().len(), "file");
+        let size = units::bytes(upload.size_bytes());
         let left_out = left_out(upload).map(|names| format!("; left out: {names}")).unwrap_or_default();
         self.output
             .info(&berth_spec::escape(&format!("upload of {}: {count}, {size}{left_out}", dir.display())));
@@ -340,6 +351,25 @@ fn parse(text: &[u8], name: &str) -> Result<Parsed, Failure> {
         Some(violation) => Err(Failure::spec(report(parsed, &[violation]))),
         None => Ok(parsed),
     }
+}
+
+/// Checks a spec's size locally. Returns a violation if the cluster would reject it as too large.
+fn too_large(spec: &JobSpec) -> Option<Violation> {
+    let error = job_spec::check_size(spec).err()?;
+    Some(Violation {
+        path: String::new(),
+        code: error.code().to_string(),
+        message: error.to_string(),
+        help: Some(error.help().to_owned()),
+        warning: false,
+    })
+}
+
+/// Converts a spec that a server has returned.
+pub(crate) fn from_api(spec: api::JobSpec) -> Result<JobSpec, Failure> {
+    job_spec::from_proto(spec).map_err(|error| {
+        Failure::new(Exit::Other, Code::Internal, format!("cannot decode the registered spec: {error}"))
+    })
 }
 
 /// Merges the cluster's errors and warnings with the parser's warnings.

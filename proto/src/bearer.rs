@@ -1,131 +1,15 @@
-//! Request metadata: the bearer token and the signed cluster epoch.
+//! Request metadata, and how a server reads the bearer token in it (RFC 6750, section 2.1).
 
-use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
+pub use berth_api::bearer::*;
 use berth_types::id::TokenHash;
-use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
-use tonic::service::Interceptor;
-use tonic::{Request, Status};
 
-pub const HEADER: &str = "authorization";
-/// Carries the original client address when the web gateway forwards a request.
-pub const RELAYED_HEADER: &str = "berth-relayed-for";
-/// The header that carries the signed cluster epoch. A cluster restored from a backup adds it to every
-/// response, and clients echo it in every request. If a client still reaches a server from before the
-/// restore, that server sees the newer epoch and is fenced off.
-pub const EPOCH_HEADER: &str = "berth-epoch";
-const SCHEME: &str = "Bearer ";
-/// Prefix of every token, so that users and secret scanners can recognize one.
-pub const PREFIX: &str = "berth_";
-
-/// Separates the secret from the pinned CA fingerprint. Only the secret is sent.
-const FINGERPRINT_SEPARATOR: char = '.';
-
-/// Splits a token into its secret and its optional CA fingerprint.
-pub fn split_token(token: &str) -> (&str, Option<&str>) {
-    match token.split_once(FINGERPRINT_SEPARATOR) {
-        Some((secret, fingerprint)) => (secret, Some(fingerprint)),
-        None => (token, None),
-    }
-}
-
-/// Appends a CA fingerprint to a secret, unless the fingerprint is empty.
-pub fn with_fingerprint(secret: &str, fingerprint: &str) -> String {
-    if fingerprint.is_empty() {
-        secret.to_owned()
-    } else {
-        format!("{secret}{FINGERPRINT_SEPARATOR}{fingerprint}")
-    }
-}
-
-/// Interceptor that adds the token, if any, and the known epoch to each request.
-#[derive(Debug, Clone, Default)]
-pub struct Bearer {
-    token: Option<MetadataValue<Ascii>>,
-    relayed_for: Option<MetadataValue<Ascii>>,
-    pub epoch: KnownEpoch,
-}
-
-/// The last signed epoch that a client received. Shared between clones.
-#[derive(Debug, Clone, Default)]
-pub struct KnownEpoch(Arc<Mutex<Option<MetadataValue<Ascii>>>>);
-
-impl KnownEpoch {
-    /// Restores a value that [`KnownEpoch::text`] returned in an earlier process.
-    pub fn new(text: Option<&str>) -> KnownEpoch {
-        KnownEpoch(Arc::new(Mutex::new(text.and_then(|text| text.trim().parse().ok()))))
-    }
-
-    pub fn text(&self) -> Option<String> {
-        Some(self.lock().as_ref()?.to_str().ok()?.to_owned())
-    }
-
-    /// Records the signed epoch from a response. Returns `true` if it changed.
-    pub fn observe(&self, response: &MetadataMap) -> bool {
-        response
-            .get(EPOCH_HEADER)
-            .is_some_and(|received| self.lock().replace(received.clone()).as_ref() != Some(received))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<MetadataValue<Ascii>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The string is not a well-formed token.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("invalid token: must start with `{PREFIX}` and contain no spaces")]
-pub struct InvalidToken;
-
-impl Bearer {
-    /// Creates an interceptor that sends `token`, if one is given.
-    ///
-    /// # Errors
-    /// If the token is malformed.
-    pub fn new(token: Option<&str>) -> Result<Bearer, InvalidToken> {
-        let Some(token) = token else { return Ok(Bearer::default()) };
-        let (token, _) = split_token(token);
-        if !token.starts_with(PREFIX) || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(InvalidToken);
-        }
-        let mut value: MetadataValue<Ascii> = format!("{SCHEME}{token}").parse().map_err(|_| InvalidToken)?;
-        // Keep the token out of logs.
-        value.set_sensitive(true);
-        Ok(Bearer { token: Some(value), ..Bearer::default() })
-    }
-
-    /// Creates an interceptor that forwards the token, if any, of a client at address `from`. A malformed token is
-    /// replaced with one that does not exist, so that the server still rejects and records the attempt.
-    pub fn relayed(token: Option<&str>, from: IpAddr) -> Bearer {
-        let bearer = Bearer::new(token).or_else(|_| Bearer::new(Some(PREFIX))).unwrap_or_default();
-        Bearer { relayed_for: from.to_string().parse().ok(), ..bearer }
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.token.is_none()
-    }
-}
-
-impl Interceptor for Bearer {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(value) = &self.token {
-            request.metadata_mut().insert(HEADER, value.clone());
-        }
-        if let Some(signed_epoch) = self.epoch.lock().clone() {
-            request.metadata_mut().insert(EPOCH_HEADER, signed_epoch);
-        }
-        if let Some(value) = &self.relayed_for {
-            request.metadata_mut().insert(RELAYED_HEADER, value.clone());
-        }
-        Ok(request)
-    }
-}
-
-/// Hashes the token in an `authorization` header value. Returns `None` if the scheme is not `Bearer`.
+/// Hashes the secret in an `authorization` header value. Returns `None` if the scheme is not `Bearer`.
+///
+/// Stock clients send the whole token. Its CA fingerprint is ignored, because tokens outlive CAs.
 pub fn hash_from_header(header: &str) -> Option<TokenHash> {
     let (scheme, token) = header.split_at_checked(SCHEME.len())?;
-    scheme.eq_ignore_ascii_case(SCHEME).then(|| TokenHash::of(token.trim()))
+    let (secret, _) = split_token(token.trim());
+    scheme.eq_ignore_ascii_case(SCHEME).then(|| TokenHash::of(secret))
 }
 
 #[cfg(test)]
@@ -133,24 +17,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn malformed_token_is_relayed_as_an_unknown_one() {
-        let request = Bearer::relayed(Some("a b"), [10, 0, 0, 1].into()).call(Request::new(())).unwrap();
-        assert_eq!(request.metadata().get(HEADER).unwrap(), "Bearer berth_");
-        assert_eq!(request.metadata().get(RELAYED_HEADER).unwrap(), "10.0.0.1");
+    fn only_the_secret_identifies_a_token() {
+        let hash = Some(TokenHash::of("berth_abc"));
+        for header in ["Bearer berth_abc", "Bearer berth_abc.0a", "bearer  berth_abc.0b "] {
+            assert_eq!(hash_from_header(header), hash, "{header}");
+        }
+
+        assert_ne!(hash_from_header("Bearer berth_abd.0a"), hash);
+        assert_eq!(hash_from_header("Basic berth_abc"), None);
+        assert_eq!(hash_from_header(""), None);
     }
 
     #[test]
-    fn token_round_trips_and_is_redacted_in_debug_output() {
-        let mut bearer = Bearer::new(Some(&with_fingerprint("berth_abc", "0a"))).unwrap();
-        let request = bearer.call(Request::new(())).unwrap();
-        let header = request.metadata().get(HEADER).unwrap();
-        assert_eq!(hash_from_header(header.to_str().unwrap()), Some(TokenHash::of("berth_abc")));
-        assert!(!format!("{bearer:?}").contains("abc"), "{bearer:?}");
-        for (text, token) in [("bearer berth_abc", true), ("Basic berth_abc", false), ("", false)] {
-            assert_eq!(hash_from_header(text).is_some(), token, "{text}");
-        }
-        for invalid in ["", "abc", "berth_a b", "berth_\u{e9}"] {
-            assert_eq!(Bearer::new(Some(invalid)).unwrap_err(), InvalidToken, "{invalid}");
-        }
+    fn clients_and_servers_hash_with_sha_256() {
+        // The test vector of FIPS 180-2, appendix B.1.
+        let expected = 0xba78_16bf_8f01_cfea_4141_40de_5dae_2223_u128.to_be_bytes();
+        assert_eq!(hash_secret("abc"), expected);
+        assert_eq!(TokenHash::of("abc").0.to_be_bytes(), expected);
     }
 }

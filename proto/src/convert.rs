@@ -3,11 +3,13 @@
 
 pub mod binding;
 pub mod blob;
+pub mod calendar;
 mod error;
 pub mod facts;
 mod field;
 pub mod health;
 pub mod job_spec;
+mod mask;
 pub mod notify;
 pub mod assignment;
 pub mod pool;
@@ -16,7 +18,9 @@ pub mod reason;
 pub mod report;
 pub mod status;
 pub mod tenant;
+mod time;
 pub mod token;
 
 pub use error::{Error, ErrorKind};
 pub use field::ProtoEnum;
+pub use time::{optional_duration, optional_timestamp, parse_duration, parse_timestamp};

@@ -31,6 +31,8 @@ use berth_state::State;
 use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, RequestId, TenantHandle};
 use berth_types::model::TenantScope;
+use ring::digest::{SHA256, digest};
+use ring::rand::{SecureRandom, SystemRandom};
 use tonic::Status;
 
 use crate::auth::Scope;
@@ -42,6 +44,8 @@ pub use history::{Sampler, UsageStore};
 pub use request_span::{RequestSpanLayer, RequestSpanService};
 pub use shares::{SharesLayer, SharesService};
 pub use tasks::broker::ExecBroker;
+
+const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 
 /// All services for clients and agents. Each is implemented in a submodule.
 #[derive(Debug)]
@@ -91,12 +95,49 @@ fn find_tenant(state: &State, name: &str) -> Result<TenantHandle, Status> {
         .ok_or_else(|| error_status(ErrorCode::UnknownTenant, format!("tenant `{name}` not found")))
 }
 
-/// Parses a 16-byte idempotency key. Returns `None` if it is empty.
+/// Parses an idempotency key. Returns `None` if it is empty. A key that is not 16 bytes long is hashed to that size.
 fn parse_idempotency_key(bytes: &[u8]) -> Result<Option<RequestId>, Status> {
-    match (bytes.len(), <[u8; 16]>::try_from(bytes)) {
-        (0, _) => Ok(None),
-        (_, Ok(bytes)) => Ok(Some(RequestId(u128::from_be_bytes(bytes)))),
-        (_, Err(_)) => Err(invalid("idempotency_key", "an idempotency key must be 16 bytes")),
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+    if bytes.len() > IDEMPOTENCY_KEY_BYTES_MAX {
+        return Err(invalid("idempotency_key", "must be at most 128 bytes"));
+    }
+
+    Ok(Some(match <[u8; 16]>::try_from(bytes) {
+        Ok(exact) => RequestId(u128::from_be_bytes(exact)),
+        Err(_) => hash_to_key(bytes),
+    }))
+}
+
+/// Parses the idempotency key of a request that needs an ID, or generates one if the caller sent none.
+fn key_or_random(bytes: &[u8]) -> Result<RequestId, Status> {
+    if let Some(key) = parse_idempotency_key(bytes)? {
+        return Ok(key);
+    }
+
+    let mut random = [0; 16];
+    SystemRandom::new()
+        .fill(&mut random)
+        .map_err(|_| error_status(ErrorCode::Internal, "cannot generate a request ID"))?;
+    Ok(RequestId(u128::from_be_bytes(random)))
+}
+
+/// Derives an idempotency key from the first half of a SHA-256 hash.
+fn hash_to_key(bytes: &[u8]) -> RequestId {
+    let hash = digest(&SHA256, bytes);
+    RequestId(u128::from_be_bytes(*hash.as_ref().first_chunk().expect("a SHA-256 hash has 32 bytes")))
+}
+
+/// Parses an enum field of a request. The generated getters would turn an unknown number into the default.
+fn parse_enum<E: TryFrom<i32>>(number: i32, field: &str) -> Result<E, Status> {
+    E::try_from(number).map_err(|_| invalid(field, "has an unknown value"))
+}
+
+/// Gives a string field its default, unless it is set.
+fn fill_if_empty(field: &mut String, default: &str) {
+    if field.is_empty() {
+        field.push_str(default);
     }
 }
 
@@ -134,4 +175,21 @@ fn missing_from(state: &State, error: ErrorCode, message: String) -> Status {
     let remedy =
         "the cluster was restored or promoted, and may recover it; retry after `berth operator resume`";
     error_status(ErrorCode::AwaitingResume, format!("{message}, but {remedy}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_requests_with_the_same_key_share_an_id() {
+        let id = |key: &[u8]| key_or_random(key).unwrap();
+
+        assert_eq!(id(&7u128.to_be_bytes()), RequestId(7));
+        // The SHA-256 test vector of FIPS 180.
+        assert_eq!(id(b"abc"), RequestId(0xba78_16bf_8f01_cfea_4141_40de_5dae_2223));
+        assert_ne!(id(&[1; 127]), id(&[1; 128]));
+        assert_ne!(id(b""), id(b""));
+        assert!(key_or_random(&[1; 129]).is_err());
+    }
 }

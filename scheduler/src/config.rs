@@ -7,6 +7,7 @@ use std::time::Duration;
 use berth_raft::config::Settings;
 use berth_raft::membership::MemberId;
 use berth_raft::node::INITIALIZED_MARKER;
+use berth_tls::CertificateFiles;
 use berth_types::id::ClusterId;
 
 pub use crate::auth::KEYS;
@@ -31,6 +32,8 @@ pub struct Config {
     pub insecure: bool,
     /// Generates a CA and certificates for a cluster that was started without TLS.
     pub init_tls: bool,
+    /// The operator's certificate for the client port, presented to clients that request one of its names.
+    pub grpc_certificate: Option<CertificateFiles>,
     /// Determines how an empty data directory is initialized. An existing directory is reused if it belongs
     /// to the configured member ID.
     pub bootstrap: Bootstrap,

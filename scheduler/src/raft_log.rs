@@ -22,6 +22,7 @@ pub mod views;
 use std::sync::Arc;
 
 use berth_proto::convert::status::{self, detail, from_rejection};
+use berth_proto::time::duration;
 use berth_proto::v1::{ErrorCode, ErrorDetail};
 use berth_raft::driver::{ProposeError, ReadError, Role, Status};
 use berth_raft::entry::EntryId;
@@ -474,8 +475,8 @@ impl Log {
             .map_or_else(|| request.actor.clone(), |tenant| format!("tenant {}", state.tenant(tenant).name));
         let message =
             format!("{sender} exceeded its rate limit for writes; retry in {} ms", wait.as_millis());
-        let retry_after_ms = Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1));
-        Some(ErrorDetail { retry_after_ms, ..detail(ErrorCode::Overloaded, message) })
+        let retry_after_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1);
+        Some(overloaded(&message, retry_after_ms))
     }
 
     /// Counts a call to a service's sessions or keys that carries `bytes` against the rate limits.
@@ -557,5 +558,8 @@ fn transport_error_detail(error: &transport::Error) -> ErrorDetail {
 }
 
 fn overloaded(message: &impl ToString, retry_after_ms: u64) -> ErrorDetail {
-    ErrorDetail { retry_after_ms: Some(retry_after_ms), ..detail(ErrorCode::Overloaded, message.to_string()) }
+    ErrorDetail {
+        retry_after: Some(duration(retry_after_ms)),
+        ..detail(ErrorCode::Overloaded, message.to_string())
+    }
 }

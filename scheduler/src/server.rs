@@ -8,7 +8,7 @@ mod routes;
 use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
@@ -23,8 +23,8 @@ use berth_raft::membership::{MemberId, Membership};
 use berth_raft::metrics::Metrics;
 use berth_raft::node::{self, Deps, Node, NodeHandle};
 use berth_raft::storage::{self, recovery};
-use berth_tls::{Credentials, Peering};
-use tokio::net::TcpListener;
+use berth_tls::{Accepted, Peering};
+use futures_util::Stream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -88,6 +88,13 @@ pub enum StartError {
     Random(#[source] std::io::Error),
     #[error("cannot use the server's TLS certificates: {0}")]
     Keys(#[from] berth_tls::Error),
+    #[error("cannot use `grpc_certificate`: this cluster has no TLS; enable it with --init-tls first")]
+    GrpcCertificateWithoutTls,
+    #[error(
+        "cannot use `grpc_certificate`: {0} has no DNS name among its subject alternative names, so no \
+         client can request it; reissue it for the name that clients dial"
+    )]
+    GrpcCertificateWithoutName(PathBuf),
     /// The server was stopped during startup.
     #[error("startup was cancelled")]
     Stopped,
@@ -165,6 +172,7 @@ impl Server {
         restore::check_finished(&config.data_dir)?;
         let keys = keys::open(&config)?;
         epoch_fencing::check(keys.as_deref())?;
+        let names = keys::server_names(&config, keys.as_deref())?;
         if config.insecure {
             tracing::warn!("anyone who can reach this server has full access (--insecure)");
         }
@@ -243,9 +251,13 @@ impl Server {
                 &config.data_dir,
                 on_former_server,
             );
-            let renewal = keys::renew(Arc::clone(&keyring.keys), log.clone(), key_metrics);
+            let renewal =
+                keys::renew(Arc::clone(&keyring.keys), names.public.clone(), log.clone(), key_metrics);
             tasks.spawn_until_stop("certificate-renewal", OnFailure::Log, renewal);
             tasks.spawn_until_stop("keyring", OnFailure::Log, keys::follow_rotations(keyring, log.clone()));
+        }
+        if let Some(certificate) = names.public.clone() {
+            tasks.spawn_until_stop("grpc-certificate", OnFailure::Log, certificate.keep_current());
         }
         let hub = LogHub::default();
         let vault = keys.as_deref().and_then(Vault::new).map(Arc::new);
@@ -300,7 +312,9 @@ impl Server {
             tasks: tasks.clone(),
         };
         let router = routes(subsystems, health, access, LeaderProxyLayer::new(log.clone(), dialer));
-        serve(&tasks, listener, keys, socket, limiters, log.clone(), router);
+        let (socket, socket_file) = socket.map(Socket::into_parts).unzip();
+        let incoming = listener::connections(listener, keys, names, socket, limiters, log.clone());
+        serve(&tasks, incoming, socket_file, router);
         tracing::info!(%address, peer.address = %peer_address, "server started");
         Ok(Server { address, log, node, member_stop, promotion, tasks, _data_dir: data_dir })
     }
@@ -429,18 +443,14 @@ fn random() -> Result<u128, StartError> {
     Ok(u128::from_be_bytes(bytes))
 }
 
+/// Serves the API on `incoming`. The Unix socket's file is removed when the server stops.
 fn serve(
     tasks: &Tasks,
-    listener: TcpListener,
-    keys: Option<Arc<Credentials>>,
-    socket: Option<Socket>,
-    limiters: listener::Limiters,
-    log: Log,
+    incoming: impl Stream<Item = std::io::Result<Accepted<listener::ClientConnection>>> + Send + 'static,
+    file: Option<listen::SocketFile>,
     router: ApiRouter,
 ) {
     let stop = tasks.child_token();
-    let (socket, file) = socket.map(Socket::into_parts).unzip();
-    let incoming = listener::connections(listener, keys, socket, limiters, log);
     tasks.spawn("api", OnFailure::StopProcess, async move {
         let _file = file;
         // A graceful shutdown would wait forever for watch streams, so drop the connections. Clients resume

@@ -11,6 +11,7 @@ use berth_daemon::metrics::{Gauge, Registry};
 use berth_proto::peer::peer_reply::Response;
 use berth_proto::peer::peer_request::PeerRequest;
 use berth_proto::peer::{GetReplication, Replication};
+use berth_proto::time;
 use berth_proto::v1::StandbyView;
 use berth_raft::membership::{Member, MemberId};
 use futures_util::future::join_all;
@@ -120,8 +121,8 @@ impl LagMonitor {
         if let Some(Sample { requested, report }) = self.samples.borrow().get(&member.id) {
             let age = clock::now().boot.since(*requested).0;
             view.lag_entries = Some(applied.saturating_sub(report.applied_index));
-            view.lag_ms = report.lag_ms.map(|lag| lag.saturating_add(age));
-            view.blob_lag_ms = report.blob_lag_ms.map(|lag| lag.saturating_add(age));
+            view.lag = report.lag_ms.map(|lag| time::duration(lag.saturating_add(age)));
+            view.blob_lag = report.blob_lag_ms.map(|lag| time::duration(lag.saturating_add(age)));
         }
         view
     }
@@ -150,8 +151,11 @@ impl LagMonitor {
         let mut all_known = Instant::now();
         loop {
             let standbys = self.standbys().await;
-            let lags: Vec<Option<u64>> =
-                standbys.iter().flat_map(|view| [view.lag_ms, view.blob_lag_ms]).collect();
+            let lags: Vec<Option<u64>> = standbys
+                .iter()
+                .flat_map(|view| [view.lag, view.blob_lag])
+                .map(|lag| lag.map(time::duration_ms))
+                .collect();
             // An unknown lag grows too, so that a standby that never responds raises the alert.
             if !lags.contains(&None) {
                 all_known = Instant::now();

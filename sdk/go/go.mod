@@ -10,11 +10,9 @@ tool (
 require (
 	google.golang.org/grpc v1.81.0
 	google.golang.org/protobuf v1.36.12
-	lukechampine.com/blake3 v1.5.3
 )
 
 require (
-	github.com/klauspost/cpuid/v2 v2.0.9 // indirect
 	golang.org/x/net v0.51.0 // indirect
 	golang.org/x/sys v0.42.0 // indirect
 	golang.org/x/text v0.34.0 // indirect

@@ -1,78 +1,66 @@
-// Command example submits a spec over gRPC and waits for the run to finish, failing over between servers.
-//
-//	go generate
-//	BERTH_SERVER=a:7070,b:7070,c:7070 BERTH_TOKEN=... go run . job.yaml
+// Submits a job and watches its run: go generate && BERTH_TOKEN=... go run . HOST:7070 ca.pem job.yaml
 package main
 
 //go:generate sh generate.sh
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"log"
 	"os"
-	"strings"
 	"time"
 
-	"example/berthv1"
+	pb "example/berth/v1"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 )
 
+const retries = `{"methodConfig": [{"name": [{}], "retryPolicy": {"retryableStatusCodes": ["UNAVAILABLE"],
+	"maxAttempts": 5, "initialBackoff": "0.5s", "maxBackoff": "5s", "backoffMultiplier": 2}}]}`
+
 func main() {
-	log.SetFlags(0)
-	if len(os.Args) != 2 {
-		log.Fatal("usage: example SPEC")
+	tls := grpc.WithTransportCredentials(must(credentials.NewClientTLSFromFile(os.Args[2], "")))
+	conn := must(grpc.NewClient(os.Args[1], tls, grpc.WithDefaultServiceConfig(retries)))
+	jobs, runs := pb.NewJobsClient(conn), pb.NewRunsClient(conn)
+	ctx := metadata.AppendToOutgoingContext(context.Background(), "authorization", "Bearer "+os.Getenv("BERTH_TOKEN"))
+
+	parsed := must(jobs.Parse(ctx, &pb.ParseRequest{Text: string(must(os.ReadFile(os.Args[3])))}))
+	if parsed.Spec == nil {
+		log.Fatal(parsed.Report)
 	}
-	servers, err := connect(strings.Split(os.Getenv("BERTH_SERVER"), ","), os.Getenv("BERTH_TOKEN"))
-	if err != nil {
-		log.Fatal(err)
+	// Without an idempotency key, a retry could start a second run.
+	id := must(jobs.Submit(ctx, &pb.SubmitRequest{Spec: parsed.Spec, Start: true, IdempotencyKey: []byte(rand.Text())})).Run
+	fmt.Println("started", id)
+
+	run, err := watch(ctx, runs, id)
+	for status.Code(err) == codes.Unavailable {
+		time.Sleep(time.Second)
+		run, err = watch(ctx, runs, id)
 	}
-	ctx := context.Background()
-	run, err := start(ctx, berthv1.NewJobsClient(servers), os.Args[1])
-	if err != nil {
-		log.Fatal(err)
-	}
-	fmt.Println("started", run)
-	if err := wait(ctx, berthv1.NewRunsClient(servers), run); err != nil {
-		log.Fatal(err)
+	if must(run, err).Status != pb.RunStatus_RUN_STATUS_SUCCEEDED {
+		log.Fatal("the run did not succeed: ", run.Reason)
 	}
 	fmt.Println("succeeded")
 }
 
-func start(ctx context.Context, jobs berthv1.JobsClient, file string) (string, error) {
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return "", err
+func watch(ctx context.Context, runs pb.RunsClient, id string) (run *pb.RunView, err error) {
+	stream, err := runs.Watch(ctx, &pb.WatchRunsRequest{Run: id, UntilEnded: true}, grpc.WaitForReady(true))
+	for err == nil && run.GetState() != pb.RunState_RUN_STATE_ENDED {
+		var reply *pb.WatchRunsReply
+		reply, err = stream.Recv()
+		run = cmp.Or(reply.GetSnapshot().GetRun(), reply.GetEvent().GetRunView(), run)
 	}
-	parsed, err := jobs.Parse(ctx, &berthv1.ParseRequest{Text: string(text), Name: file})
-	if err != nil {
-		return "", err
-	}
-	spec := parsed.Spec
-	if spec == nil {
-		return "", errors.New(parsed.Report)
-	}
-	// All retries use the same idempotency key, so they start only one run.
-	key := make([]byte, 16)
-	rand.Read(key)
-	request := &berthv1.SubmitRequest{Tenant: spec.Tenant, Job: spec.Name, Spec: spec, Start: true, IdempotencyKey: key}
-	reply, err := jobs.Submit(ctx, request)
-	return reply.GetRun(), err
+	return run, err
 }
 
-func wait(ctx context.Context, runs berthv1.RunsClient, run string) error {
-	for {
-		reply, err := runs.Get(ctx, &berthv1.GetRunRequest{Run: run})
-		switch {
-		case err != nil:
-			return err
-		case reply.GetRun().GetState() != berthv1.RunState_RUN_STATE_ENDED:
-			time.Sleep(500 * time.Millisecond)
-		case reply.Run.Reason.GetKind() != berthv1.EndReason_KIND_SUCCEEDED:
-			return fmt.Errorf("the run did not succeed: %v", reply.Run.Reason)
-		default:
-			return nil
-		}
+func must[T any](value T, err error) T {
+	if err != nil {
+		log.Fatalln(err, status.Convert(err).Details()) // Berth's errors have a *pb.ErrorDetail.
 	}
+	return value
 }

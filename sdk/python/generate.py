@@ -13,8 +13,32 @@ class Generate(BuildHookInterface):
         api, source = Path(self.root, "api.binpb"), Path(self.root, "src")
         shutil.rmtree(source / "berth/v1", ignore_errors=True)
         files = FileDescriptorSet.FromString(api.read_bytes()).file
-        names = [file.name for file in files if file.package == "berth.v1"]
+        public_files = [file for file in files if file.package == "berth.v1"]
+        names = [file.name for file in public_files]
         options = [f"--descriptor_set_in={api}", f"--python_out={source}", f"--pyi_out={source}"]
         if protoc.main(["protoc", *options, *names]):
             raise RuntimeError(f"cannot generate code from {api}")
         (source / "berth/v1/__init__.py").write_text('"""Generated API messages."""\n')
+        (source / "berth/v1/stubs.py").write_text("\n".join(stub_lines(public_files)) + "\n")
+
+
+def stub_lines(files):
+    """Yields a module with a class for each service, whose attributes are its typed methods."""
+    yield '"""Generated methods of the API, for `Client.call` and `Client.stream`."""'
+    yield "from .._method import StreamingMethod, UnaryMethod"
+
+    classes = {}
+    for file in files:
+        module = f"{Path(file.name).stem}_pb2"
+        classes |= {f".berth.v1.{message.name}": f"{module}.{message.name}" for message in file.message_type}
+        yield f"from . import {module}"
+
+    for service in (service for file in files for service in file.service):
+        yield f"\n\nclass {service.name}:"
+        for method in service.method:
+            # The client sends exactly one request per call.
+            if method.client_streaming:
+                continue
+            kind = "StreamingMethod" if method.server_streaming else "UnaryMethod"
+            types = f"{classes[method.input_type]}, {classes[method.output_type]}"
+            yield f'    {method.name}: {kind}[{types}] = {kind}("{service.name}/{method.name}", {types})'

@@ -13,13 +13,14 @@ import type { paths } from "./api.js";
 
 const servers = (process.env.BERTH_URLS ?? "http://127.0.0.1:7080").split(",");
 let failures = 0;
+let retryForMs = 15_000;
 
 /** Retries on the next server when one fails, so each write needs an `Idempotency-Key`. */
 async function failOver(request: Request): Promise<Response> {
   const { method, headers } = request;
   const { pathname, search } = new URL(request.url);
   const body = request.body && (await request.text());
-  for (const deadline = Date.now() + 15_000; ; failures++) {
+  for (const deadline = Date.now() + retryForMs; ; failures++) {
     try {
       const url = new URL(pathname + search, servers[failures % servers.length]);
       const response = await fetch(url, { method, headers, body, signal: AbortSignal.timeout(5_000) });
@@ -54,6 +55,8 @@ const submitted = await api.POST("/v1/jobs/{tenant}/{job}", {
 const run = submitted.data?.run ?? fail(submitted.error);
 console.log("started", run);
 
+// The run continues during an outage of the servers, so the wait does too.
+retryForMs = Infinity;
 for (; ; await sleep(500)) {
   const { data, error } = await api.GET("/v1/runs/{run}", { params: { path: { run } } });
   if (error) fail(error);

@@ -28,6 +28,13 @@ pub(crate) fn test() -> Result<()> {
     run(command("bash", &["tests/client/cluster"]).args([client, full]))
 }
 
+/// Packages the Rust SDK and the API crate, and builds them from their archives, as `cargo publish` would.
+pub(crate) fn package_crates() -> Result<()> {
+    // Within one call, Cargo resolves the SDK's dependency to the archive that it has just made.
+    let mut package = cargo(&["package", "--allow-dirty", "--package=berth-api", "--package=berth-client"]);
+    run(package.env("CARGO_TARGET_DIR", target_dir()))
+}
+
 /// Installs Rust's standard library for macOS in CI, and requires it elsewhere.
 pub(crate) fn require_macos_target(host: &Host) -> Result<()> {
     let libraries = quiet(&mut command("rustc", &["--print=target-libdir", "--target", MACOS]))?;

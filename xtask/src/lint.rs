@@ -1,4 +1,4 @@
-//! `cargo xtask lint`: checks the formatting, the dependency graph, clippy's lints and the web UI.
+//! `cargo xtask lint`: checks the formatting, the dependency graph, the `.proto` files, clippy's lints and the web UI.
 //!
 //! These checks are not part of `cargo xtask test`, so that a newer clippy cannot fail a user's tests.
 
@@ -8,15 +8,19 @@ mod web_ui;
 
 use anyhow::{Result, ensure};
 
-use crate::command::{cargo, run as run_command};
+use crate::command::{cargo, command, run as run_command};
 use crate::connect;
+use crate::host::Host;
 
 type Check = fn() -> Result<()>;
 
-const CHECKS: [(&str, Check); 5] = [
+const BUF: &str = "@bufbuild/buf@1.76.0";
+
+const CHECKS: [(&str, Check); 6] = [
     ("formatting", check_formatting),
     ("layers", layers::check),
     ("features", features::check),
+    ("protobuf", run_buf),
     ("clippy", run_clippy),
     ("web UI", web_ui::check),
 ];
@@ -38,6 +42,14 @@ pub(crate) fn run() -> Result<()> {
 fn check_formatting() -> Result<()> {
     run_command(&mut cargo(&["fmt", "--all", "--", "--check"]))?;
     run_command(&mut cargo(&["fmt", connect::MANIFEST, "--", "--check"]))
+}
+
+fn run_buf() -> Result<()> {
+    Host::detect(false).require(&[("npm", "npm")])?;
+
+    let mut npm =
+        command("npm", &["exec", "--yes", "--ignore-scripts", "--prefer-offline", "--package", BUF]);
+    run_command(npm.args(["--", "buf", "lint", "proto/api/proto"]))
 }
 
 fn run_clippy() -> Result<()> {

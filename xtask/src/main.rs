@@ -31,7 +31,7 @@ usage: cargo xtask COMMAND
       --long                 run much larger versions of the tests; this takes hours
   test-cloud TARGET          run the object store tests in your own account; TARGET is az, s3://BUCKET or
                              gs://BUCKET, and docs/reference/stores.md lists the variables for credentials
-  lint                       check the formatting, the dependency graph, clippy's lints and the web UI
+  lint                       check the formatting, the dependency graph, the .proto files, clippy's lints and the web UI
   setup [--install] [SUITE]  prepare for running `cargo test` directly, and leave a Docker engine running
   setup --stop               stop that engine
   guest [--test NAME | PROGRAM] [ARG..]

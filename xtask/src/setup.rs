@@ -66,6 +66,7 @@ pub(crate) enum Prerequisite {
     /// uv and the system's Python, for `python` tasks.
     Uv,
     GoAndNode,
+    Grpcurl,
     Prometheus,
     Promtool,
     /// The programs that the tests of services use to send requests and to capture packets.
@@ -175,6 +176,7 @@ impl Environment {
             Uv => ("BERTH_TEST_UV", uv(host)?),
             Postgres => ("BERTH_TEST_POSTGRES", stores::postgres(host)?),
             Patroni => ("BERTH_TEST_PATRONI", patroni(host)?),
+            Grpcurl => ("BERTH_TEST_GRPCURL", packages::conda(host, &["grpcurl=1.9.3"])?.join("bin/grpcurl")),
             Etcd => ("BERTH_TEST_ETCD", packages::conda(host, &["etcd=3.4"])?.join("bin/etcd")),
             MariaDbClients => return host.require(&[("mariadb-dump", "mariadb-client")]),
             MariaDb => ("BERTH_TEST_MARIADB", stores::mariadb(host)?),

@@ -11,6 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use berth_proto::time;
 use berth_proto::v1::file_part::Part;
 use berth_proto::v1::{FileEntry, FileKind, ReadFilesRequest as Wanted};
 use berth_shim::project::PROJECT_IN_SANDBOX;
@@ -289,7 +290,7 @@ fn entry(path: String, metadata: &Metadata) -> FileEntry {
         kind: kind(metadata).into(),
         target: String::new(),
         size: metadata.len(),
-        modified_ms: modified.map_or(0, |at| u64::try_from(at.as_millis()).unwrap_or(u64::MAX)),
+        modified_at: modified.map(|at| time::timestamp(u64::try_from(at.as_millis()).unwrap_or(u64::MAX))),
     }
 }
 

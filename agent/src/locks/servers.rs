@@ -131,7 +131,7 @@ impl Servers {
             return Ok(());
         }
         let dialer = match &keys {
-            Some(keys) => Dialer::trusting(keys.fingerprint(), Some(keys))?,
+            Some(keys) => berth_tls::dialer(keys.fingerprint(), Some(keys))?,
             None if self.keys.is_some() => return Err(io::ErrorKind::NotFound.into()),
             None => Dialer::Plain,
         };

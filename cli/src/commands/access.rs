@@ -1,6 +1,7 @@
 //! Subcommands for identity and access: login, contexts, tokens, secrets, channels, tenants and the audit log.
 
 pub(crate) mod audit;
+pub(crate) mod ca;
 pub(crate) mod channel;
 pub(crate) mod context;
 pub(crate) mod login;

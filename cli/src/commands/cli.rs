@@ -113,6 +113,8 @@ pub(crate) enum Command {
     Login(login::Login),
     /// Show your identity and role
     Whoami,
+    /// Print the cluster's CA certificate (PEM), with which gRPC clients verify the servers
+    Ca,
     /// Manage and switch between cluster contexts
     #[command(subcommand)]
     Context(context::ContextCommand),

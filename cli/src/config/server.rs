@@ -69,6 +69,11 @@ pub(crate) struct Server {
     pub(crate) ui_certificate: Option<PathBuf>,
     /// Private key for `ui_certificate` (PEM).
     pub(crate) ui_key: Option<PathBuf>,
+    /// Certificate chain (PEM) for gRPC clients that connect to one of its DNS names. It is reread every minute.
+    /// Agents and all other clients get a certificate from the cluster's CA.
+    pub(crate) grpc_certificate: Option<PathBuf>,
+    /// Private key for `grpc_certificate` (PEM).
+    pub(crate) grpc_key: Option<PathBuf>,
     /// Retention period for task output, events and audit events on the server.
     pub(crate) log_retention: DurationArg,
     /// Maximum uncompressed size of all task output, events and audit events, capped at a quarter of the
@@ -148,6 +153,8 @@ impl Default for Server {
             ui_url: None,
             ui_certificate: None,
             ui_key: None,
+            grpc_certificate: None,
+            grpc_key: None,
             log_retention: DurationArg::from_secs(logs.limits.retention_ms / 1000),
             max_log_size: units::exact(MEMORY, logs.limits.total),
             tenant_log_quota: units::exact(MEMORY, logs.limits.per_group),

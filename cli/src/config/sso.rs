@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use berth_oidc::Provider;
 use berth_scheduler::auth::sso::{self, GroupRule};
+use berth_types::model::ParseRoleError;
 use serde::{Deserialize, Serialize};
 
 use crate::args::duration::DurationArg;
@@ -115,7 +116,7 @@ impl Sso {
 
 impl Group {
     fn rule(&self) -> Result<GroupRule, String> {
-        let role = self.role.parse().map_err(|error: berth_client::ParseRoleError| error.to_string())?;
+        let role = self.role.parse().map_err(|error: ParseRoleError| error.to_string())?;
         let rule =
             GroupRule { group: self.group.clone(), tenant: self.tenant.clone().unwrap_or_default(), role };
         rule.check().map(|()| rule)

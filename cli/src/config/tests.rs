@@ -119,3 +119,13 @@ fn rejects_invalid_member_lists() {
         assert!(loaded(vec![Flag::new("server.members", "--member", invalid)]).is_err(), "{invalid}");
     }
 }
+
+#[test]
+fn grpc_certificate_and_key_require_each_other() {
+    let certificate = || Flag::new("server.grpc_certificate", "--grpc-certificate", "/chain.pem");
+    let key = || Flag::new("server.grpc_key", "--grpc-key", "/key.pem");
+
+    assert!(loaded(vec![certificate(), key()]).is_ok());
+    assert!(loaded(vec![certificate()]).is_err());
+    assert!(loaded(vec![key()]).is_err());
+}

@@ -11,6 +11,7 @@ use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag};
 
 use crate::commands::cli::Cli;
 use crate::config::Settings;
+use crate::spec_file::with_spec_dir;
 
 /// Placeholders that readers replace with their own values.
 const PLACEHOLDERS: [(&str, &str); 3] = [("RUN", "1z"), ("IP", "10.0.0.1"), ("ID", "1")];
@@ -38,7 +39,7 @@ fn all_specs_and_task_lists_are_valid() {
     });
     assert_all_pass(10, specs, |spec| {
         let spec = spec.replace("sha256:...", &format!("sha256:{:064}", 0));
-        let text = berth_client::with_spec_dir(spec.into(), Path::new("/jobs")).unwrap();
+        let text = with_spec_dir(spec.into(), Path::new("/jobs")).unwrap();
         let parsed = berth_spec::parse(&text, "block").map_err(|report| report.render(false))?;
         // A server receives the spec in this form.
         job_spec::from_proto(job_spec::to_proto(&parsed.job)).map(drop).map_err(|error| error.to_string())

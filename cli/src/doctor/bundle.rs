@@ -14,7 +14,7 @@ use crate::json;
 const FINDING: &str = "severity check text remedy";
 const NODE: &str = "name state lost_ms epoch capacity used attempts previous_host_attempts drain/since_ms drain/deadline_ms \
                     unhealthy/since_ms executors attributes/kernel.version attributes/cgroup.mode";
-const TENANT: &str = "name weight weight_milli limit used jobs active_runs";
+const TENANT: &str = "name weight limit used jobs active_runs";
 const JOB: &str =
     "tenant name version enabled kind priority schedule next_fire_ms updated_ms active_runs pause/since_ms";
 const RUN: &str = "id tenant job version state reason/kind reason/exit_code reason/signal logical_date_ms created_ms ended_ms \

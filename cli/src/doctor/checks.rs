@@ -8,9 +8,10 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::api::{
-    ExecutorKind, ExecutorStatus, InstanceState, Isolation, JobView, MemberRole, NodeState, NodeView,
-    NotificationState, NotificationView, PoolView, ServiceView, StatusReply,
+    ExecutorKind, ExecutorStatus, InstanceState, Isolation, JobHealth, JobView, MemberRole, NodeState,
+    NodeView, NotificationState, NotificationView, PoolView, ServiceInstanceState, ServiceView, StatusReply,
 };
+use berth_client::time;
 use berth_types::assignment::Discovery;
 
 use super::Finding;
@@ -42,10 +43,11 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
         executors(nodes, &mut findings);
     }
     if let Some(status) = survey.newest() {
+        let now_ms = time::timestamp_ms(status.time);
         settings(status, &mut findings);
-        notifications(survey, status.time_ms, &mut findings);
-        tokens(survey, status.time_ms, &mut findings);
-        certificates::check(survey, status.time_ms, &mut findings);
+        notifications(survey, now_ms, &mut findings);
+        tokens(survey, now_ms, &mut findings);
+        certificates::check(survey, now_ms, &mut findings);
     }
     findings.extend(survey.pools.iter().filter_map(broken_pool));
     findings.extend(survey.pools.iter().filter_map(failed_termination));
@@ -60,13 +62,13 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
 fn unhealthy_jobs(jobs: &[JobView], findings: &mut Vec<Finding>) {
     let by_health = jobs.iter().filter_map(|job| {
         let health = job.health.as_ref()?;
-        Some(((health.status.as_str(), health.text.as_str()), format!("{}/{}", job.tenant, job.name)))
+        Some(((health.status(), health.text.as_str()), format!("{}/{}", job.tenant, job.name)))
     });
 
     for ((status, cause), names) in group_by_key(by_health) {
         let Some(names) = format_names("job", names) else { continue };
         let text = format!("{status}: {names}");
-        let finding = if status == "stalled" {
+        let finding = if status == JobHealth::Stalled {
             Finding::problem("job_stalled", text, "follow docs/alerts/BerthJobStalled.md")
         } else {
             Finding::note("job_blocked", text, "fix the upstream jobs, or pause the jobs after them")
@@ -78,8 +80,8 @@ fn unhealthy_jobs(jobs: &[JobView], findings: &mut Vec<Finding>) {
 fn leaderless_service(service: &ServiceView) -> Option<Finding> {
     let name = format!("{}/{}", service.tenant, service.name);
     let cause = match service.instances.iter().find(|instance| instance.leader) {
-        Some(leader) if leader.state == "ready" => return None,
-        Some(leader) => format!("{} is {}", leader.name, leader.state),
+        Some(leader) if leader.state() == ServiceInstanceState::Ready => return None,
+        Some(leader) => format!("{} is {}", leader.name, leader.state()),
         None => "no instance holds its lock".to_owned(),
     };
     let text = format!("service {name} has no ready leader: {cause}");
@@ -88,7 +90,7 @@ fn leaderless_service(service: &ServiceView) -> Option<Finding> {
 }
 
 fn max_size(pool: &PoolView) -> u32 {
-    pool.spec.as_ref().and_then(|spec| spec.scaling.as_ref()).map_or(0, |scaling| scaling.max)
+    pool.spec.as_ref().and_then(|spec| spec.scaling.as_ref()).map_or(0, |scaling| scaling.max.unwrap_or(0))
 }
 
 fn broken_pool(pool: &PoolView) -> Option<Finding> {
@@ -367,7 +369,7 @@ fn executors(nodes: &[NodeView], findings: &mut Vec<Finding>) {
     });
     let degraded = statuses.filter(|(status, _)| !status.ready || !status.missing.is_empty());
     let by_problem = degraded.map(|(status, node)| {
-        ((labels::executor(status.kind()), executor_problem(status)), (node, &status.detail))
+        ((status.kind().to_string(), executor_problem(status)), (node, &status.detail))
     });
     for ((kind, (check, problem)), nodes) in group_by_key(by_problem) {
         let (first, detail) = nodes[0];
@@ -396,9 +398,11 @@ fn executor_problem(status: &ExecutorStatus) -> (&'static str, &'static str) {
 }
 
 fn settings(status: &StatusReply, findings: &mut Vec<Finding>) {
-    if let Some(until) = status.maintenance_until_ms {
-        let text =
-            format!("a maintenance window is active and ends {}", units::relative(status.time_ms, until));
+    if let Some(until) = status.maintenance_until.map(time::timestamp_ms) {
+        let text = format!(
+            "a maintenance window is active and ends {}",
+            units::relative(time::timestamp_ms(status.time), until)
+        );
         findings.push(Finding::note(
             "maintenance_window",
             text,
@@ -423,7 +427,7 @@ fn settings(status: &StatusReply, findings: &mut Vec<Finding>) {
 fn notifications(survey: &Survey, now_ms: u64, findings: &mut Vec<Finding>) {
     let is_old = |notification: &NotificationView| {
         notification.state() == NotificationState::Abandoned
-            && now_ms.saturating_sub(notification.at_ms) > ABANDONED_WINDOW_MS
+            && now_ms.saturating_sub(time::timestamp_ms(notification.time)) > ABANDONED_WINDOW_MS
     };
     let failed = survey
         .failed_notifications
@@ -445,9 +449,9 @@ fn tokens(survey: &Survey, now_ms: u64, findings: &mut Vec<Finding>) {
     let soon = now_ms..now_ms.saturating_add(EXPIRES_SOON_MS);
     // Ignore short-lived tokens, which are meant to expire soon.
     let expiring = survey.tokens.iter().filter(|token| {
-        token
-            .expires_ms
-            .is_some_and(|at| soon.contains(&at) && at.saturating_sub(token.created_ms) > EXPIRES_SOON_MS)
+        token.expires_at.map(time::timestamp_ms).is_some_and(|at| {
+            soon.contains(&at) && at.saturating_sub(time::timestamp_ms(token.created_at)) > EXPIRES_SOON_MS
+        })
     });
     if let Some(tokens) = format_names("token", expiring.map(labels::token_name)) {
         findings.push(Finding::note(

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_client::api::{
-    JobView, MemberView, NodeView, NotificationView, PoolView, ServiceView, StatusReply, TokenView,
-    UpgradeStatusReply,
+    JobView, MemberView, NodeView, NotificationView, PoolView, ServiceStatus, ServiceView, StatusReply,
+    TokenView, UpgradeStatusReply,
 };
 use berth_client::{Client, Config, Error, NotificationFilter, Pages};
 use futures_util::future::join_all;
@@ -121,7 +121,10 @@ impl Survey {
     async fn query_leader_services(&mut self, client: &Client) {
         for service in self.read_prefix("the services", client.services(None, None)).await {
             if service.leader.is_some()
-                && matches!(service.status.as_str(), "degraded" | "failing" | "paused")
+                && matches!(
+                    service.status(),
+                    ServiceStatus::Degraded | ServiceStatus::Failing | ServiceStatus::Paused
+                )
             {
                 // The service may have been deleted since it was listed.
                 self.leader_services.extend(client.service(&service.tenant, &service.name).await.ok());

@@ -9,14 +9,13 @@ use crate::failure::exit::Exit;
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let (exit, help) = classify(&error);
-        let code = error.code().to_owned();
+        let code = berth_json::error_code(&error).to_owned();
         let mut failure = Failure::new(exit, None, "");
         failure.code = code;
         failure.help = help.map(str::to_owned);
         failure.unanswered =
             matches!(error, Error::Unreachable { .. } | Error::NoLeader { .. } | Error::Overloaded { .. });
         match error {
-            Error::Spec(report) => return Failure::spec(*report),
             Error::Unreachable { tried } => {
                 failure.message = "cannot reach any server".to_owned();
                 failure.notes = endpoint_errors(&tried);
@@ -91,7 +90,7 @@ fn classify(error: &Error) -> (Exit, Option<&'static str>) {
         Error::LogsUnavailable(_) => {
             (Exit::Unavailable, Some("the node that holds the logs may be down; check `berth node list`"))
         }
-        Error::Spec(_) | Error::Invalid { .. } => (Exit::InvalidSpec, None),
+        Error::Invalid { .. } => (Exit::InvalidSpec, None),
         Error::NotFound { what, .. } => (Exit::NotFound, not_found_help(*what)),
         Error::AmbiguousRun(_) => (Exit::Usage, Some("use a longer run ID prefix; see `berth run list`")),
         Error::Denied(_) | Error::Token(_) | Error::NodeLeft(_) => (Exit::Auth, None),

@@ -1,6 +1,7 @@
 //! Display text for states, wait reasons and run IDs.
 
 use berth_client::api::{Disconnection, WaitReason};
+use berth_client::time;
 pub(crate) use berth_proto::labels::*;
 
 use crate::output::units;
@@ -12,22 +13,26 @@ const SHORT_ID_LEN: usize = 12;
 /// empty string if the task is not waiting.
 pub(crate) fn wait(wait: Option<&WaitReason>, now_ms: u64) -> String {
     let Some(wait) = wait else { return String::new() };
-    let when = wait.at_ms.map(|at| format!(" {}", units::relative(now_ms, at))).unwrap_or_default();
+    let when = wait
+        .until
+        .map(time::timestamp_ms)
+        .map(|at| format!(" {}", units::relative(now_ms, at)))
+        .unwrap_or_default();
     let text = if wait.text.is_empty() { String::new() } else { format!(": {}", wait.text) };
-    format!("{}{text}{when}", wait_kind(wait))
+    format!("{}{text}{when}", wait.kind())
 }
 
 /// Explains when a task on a disconnected node will be rescheduled, and how to speed that up. Empty if the
 /// node is connected.
 pub(crate) fn disconnection(disconnection: Option<&Disconnection>, now_ms: u64) -> String {
-    let Some(Disconnection { node, since_ms, reschedule_ms }) = disconnection else {
+    let Some(Disconnection { node, since, reschedule_at }) = disconnection else {
         return String::new();
     };
-    let lost = units::relative(now_ms, *since_ms);
+    let lost = units::relative(now_ms, time::timestamp_ms(*since));
     let dead = format!("berth node remove --dead {node}");
-    match reschedule_ms {
+    match reschedule_at {
         Some(at) => {
-            let at = units::relative(now_ms, (*at).max(now_ms));
+            let at = units::relative(now_ms, time::timestamp_ms(*at).max(now_ms));
             format!(
                 "node {node} was lost {lost}; the task will be rescheduled {at} at the earliest, or \
             immediately if you declare the host dead: {dead}"

@@ -221,7 +221,7 @@ impl LineReporter {
 }
 
 fn line(step: &StepView, now_ms: u64) -> String {
-    if let state @ ("not run" | "skipped") = view::step_state(step)
+    if let state @ ("not run" | "skipped") = view::step_state(step).as_str()
         && !view::why(step, now_ms).is_empty()
     {
         return berth_spec::escape(&format!("{}: {state} ({})", step.name, view::why(step, now_ms)));

@@ -1,6 +1,7 @@
 //! Renders the plans, progress and reports of backfills and repairs.
 
-use berth_client::api::{BatchView, RepairedJob};
+use berth_client::api::{BatchKind, BatchState, BatchView, DateState, RepairedJob};
+use berth_client::time;
 use berth_spec::escape;
 use berth_types::name::pluralize;
 
@@ -17,13 +18,13 @@ pub(crate) fn list(batches: &[BatchView], now_ms: u64) -> String {
     for batch in batches {
         table.row([
             batch.id.to_string(),
-            batch.kind.clone(),
+            batch.kind().to_string(),
             format!("{}/{}", batch.tenant, batch.job),
             batch.range.clone(),
-            batch.state.clone(),
+            batch.state().to_string(),
             format!("{}/{}", batch.succeeded + batch.skipped, batch.total),
             batch.failed.to_string(),
-            units::relative(now_ms, batch.created_ms),
+            units::relative(now_ms, time::timestamp_ms(batch.created_at)),
             batch.by.clone(),
         ]);
     }
@@ -32,53 +33,63 @@ pub(crate) fn list(batches: &[BatchView], now_ms: u64) -> String {
 
 /// A one-line summary, followed by what the batch is waiting for.
 pub(crate) fn progress(batch: &BatchView) -> String {
-    let BatchView { kind, id, state, .. } = batch;
+    let id = batch.id;
+    let kind = batch.kind();
+    let state = batch.state();
     format!("{kind} {id} is {state}: {}\n{}", counts(batch), note(batch)).trim_end().to_owned()
 }
 
 pub(crate) fn show(batch: &BatchView) -> String {
-    let BatchView { id, kind, tenant, job, range, state, max_parallel, .. } = batch;
+    let BatchView { id, tenant, job, range, max_parallel, .. } = batch;
+    let kind = batch.kind();
+    let state = batch.state();
+
     let subject = format!("of {tenant}/{job} {range}");
-    let is_planned = state == "planned";
-    let head = match (is_planned, kind.as_str()) {
-        (true, "backfill") if batch.total == 0 => {
+    let is_planned = state == BatchState::Planned;
+    let head = match (is_planned, kind) {
+        (true, BatchKind::Backfill) if batch.total == 0 => {
             format!("{tenant}/{job}: nothing to backfill in that range")
         }
-        (true, "backfill") => {
+        (true, BatchKind::Backfill) => {
             format!("a backfill {subject} would run {}, {max_parallel} at a time", total(batch))
         }
         (true, _) => format!("a {kind} {subject} would rebuild {}, {max_parallel} at a time", total(batch)),
         (false, _) => {
-            let took = batch.ended_ms.map(|end| units::duration(end.saturating_sub(batch.created_ms)));
+            let took = batch
+                .ended_at
+                .map(time::timestamp_ms)
+                .map(|end| units::duration(end.saturating_sub(time::timestamp_ms(batch.created_at))));
             let took = took.map(|took| format!(" after {took}")).unwrap_or_default();
             format!("{kind} {id} {subject}: {state}{took}, {}", counts(batch))
         }
     };
-    let details = if kind == "backfill" { dates(batch) } else { jobs(batch) };
+    let details = if kind == BatchKind::Backfill { dates(batch) } else { jobs(batch) };
     let mut text = format!("{}\n{details}{}{}", escape(&head), note(batch), hidden(batch.hidden));
     if is_planned && batch.hidden > 0 {
         text.push_str("those time windows would be marked stale, and their tenants would be notified\n");
     }
-    if batch.estimated_ms > 0 {
+    if time::duration_ms(batch.estimated) > 0 {
         let what = if is_planned { "estimated duration" } else { "estimated time remaining" };
         text.push_str(&format!(
             "\n{what}: about {}, based on past runs and assuming free capacity\n",
-            units::duration(batch.estimated_ms)
+            units::duration(time::duration_ms(batch.estimated))
         ));
     }
-    match state.as_str() {
-        "running" | "waiting" => text + &format!("to wait for it: berth batch wait {id}\n"),
-        "paused" => text + &format!("to resume it: berth batch resume {id}\n"),
+    match state {
+        BatchState::Running | BatchState::Waiting => {
+            text + &format!("to wait for it: berth batch wait {id}\n")
+        }
+        BatchState::Paused => text + &format!("to resume it: berth batch resume {id}\n"),
         _ => text,
     }
 }
 
 fn total(batch: &BatchView) -> String {
-    pluralize(batch.total, if batch.kind == "backfill" { "date" } else { "window" })
+    pluralize(batch.total, if batch.kind() == BatchKind::Backfill { "date" } else { "window" })
 }
 
 fn counts(batch: &BatchView) -> String {
-    let verb = if batch.kind == "backfill" { "succeeded" } else { "rebuilt" };
+    let verb = if batch.kind() == BatchKind::Backfill { "succeeded" } else { "rebuilt" };
     let done = format!("{} of {} {verb}", batch.succeeded, total(batch));
     let others = nonzero([(batch.skipped, "skipped"), (batch.failed, "failed")]);
     [done].into_iter().chain(others).collect::<Vec<_>>().join(", ")
@@ -94,20 +105,27 @@ fn note(batch: &BatchView) -> String {
 
 /// Lists all dates of a planned backfill, or else those that failed or were skipped.
 fn dates(batch: &BatchView) -> String {
-    if batch.state == "planned" {
-        return batch.dates.iter().map(|date| units::timestamp(date.logical_date_ms) + "\n").collect();
+    if batch.state() == BatchState::Planned {
+        return batch
+            .dates
+            .iter()
+            .map(|date| units::timestamp(time::timestamp_ms(date.logical_date)) + "\n")
+            .collect();
     }
-    let line = |state: &str, label: &str| {
-        let mut dates = batch.dates.iter().filter(|date| date.state == state);
-        let shown: Vec<_> =
-            dates.by_ref().take(DATES_SHOWN).map(|date| units::timestamp(date.logical_date_ms)).collect();
+    let line = |state: DateState, label: &str| {
+        let mut dates = batch.dates.iter().filter(|date| date.state() == state);
+        let shown: Vec<_> = dates
+            .by_ref()
+            .take(DATES_SHOWN)
+            .map(|date| units::timestamp(time::timestamp_ms(date.logical_date)))
+            .collect();
         match dates.count() {
             _ if shown.is_empty() => String::new(),
             0 => format!("{label}: {}\n", shown.join(", ")),
             more => format!("{label}: {} and {more} more\n", shown.join(", ")),
         }
     };
-    line("skipped", "skipped because no run was needed") + &line("failed", "failed")
+    line(DateState::Skipped, "skipped because no run was needed") + &line(DateState::Failed, "failed")
 }
 
 /// A table of the jobs that a repair affects.
@@ -121,7 +139,7 @@ fn jobs(batch: &BatchView) -> String {
             range_names(&job.ranges),
             job.total.to_string(),
             job_counts(batch, job),
-            duration_or_dash(job.estimated_run_ms),
+            duration_or_dash(time::duration_ms(job.estimated_run)),
             duration_or_dash(job.core_ms),
         ]);
     }
@@ -134,7 +152,7 @@ fn job_counts(batch: &BatchView, job: &RepairedJob) -> String {
         (job.succeeded, "rebuilt"),
         (job.running, "running"),
         (job.failed, "failed"),
-        (rest, if batch.ended_ms.is_some() { "not rebuilt" } else { "pending" }),
+        (rest, if batch.ended_at.is_some() { "not rebuilt" } else { "pending" }),
         (job.left_stale, "left stale"),
     ];
     nonzero(counts).collect::<Vec<_>>().join(", ")
@@ -148,20 +166,24 @@ mod tests {
 
     #[test]
     fn backfill_report_names_skipped_and_failed_dates() {
-        let date = |day: u64, state: &str| BackfillDate {
-            logical_date_ms: day * 86_400_000,
-            state: state.to_owned(),
+        let date = |day: u64, state: DateState| BackfillDate {
+            logical_date: Some(time::timestamp(day * 86_400_000)),
+            state: state.into(),
         };
         let batch = BatchView {
             id: 3,
-            kind: "backfill".into(),
-            state: "failed".into(),
+            kind: BatchKind::Backfill.into(),
+            state: BatchState::Failed.into(),
             total: 3,
             succeeded: 1,
             skipped: 1,
             failed: 1,
             note: "fix the job".into(),
-            dates: vec![date(0, "succeeded"), date(1, "skipped"), date(2, "failed")],
+            dates: vec![
+                date(0, DateState::Succeeded),
+                date(1, DateState::Skipped),
+                date(2, DateState::Failed),
+            ],
             ..Default::default()
         };
         let expected = "backfill 3 is failed: 1 of 3 dates succeeded, 1 skipped, 1 failed\nfix the job";

@@ -1,6 +1,7 @@
 //! Renders the approvals and child runs of a run.
 
-use berth_client::api::{ApprovalView, RunView};
+use berth_client::api::{ApprovalStatus, ApprovalView, RunView};
+use berth_client::time;
 use berth_spec::escape;
 
 use crate::output::table::Table;
@@ -20,7 +21,7 @@ pub(super) fn paragraphs(run: &RunView, now_ms: u64) -> String {
                 task_name(&child.task, child.index, &child.value),
                 labels::short_id(&child.run).to_owned(),
                 child.job.clone(),
-                child.status.clone(),
+                child.status().to_string(),
             ]);
         }
         text += &format!("\n{}", table.render());
@@ -29,13 +30,15 @@ pub(super) fn paragraphs(run: &RunView, now_ms: u64) -> String {
 }
 
 fn approval(view: &ApprovalView, now_ms: u64) -> String {
-    let when = |at| units::relative(now_ms, at);
-    let status = match (view.ended_ms, view.expires_ms) {
+    let when = |at: time::Timestamp| units::relative(now_ms, time::timestamp_ms(at));
+    let status = match (view.ended_at, view.expires_at) {
         (None, None) => "waiting for approval".to_owned(),
         (None, Some(at)) => format!("waiting for approval, times out {}", when(at)),
-        (Some(at), _) if !view.by.is_empty() => format!("{} by {} {}", view.status, view.by, when(at)),
-        (Some(at), _) if view.status == "approved" => format!("approved automatically {}", when(at)),
-        (Some(at), _) => format!("{} {}", view.status.replace('_', " "), when(at)),
+        (Some(at), _) if !view.by.is_empty() => format!("{} by {} {}", view.status(), view.by, when(at)),
+        (Some(at), _) if view.status() == ApprovalStatus::Approved => {
+            format!("approved automatically {}", when(at))
+        }
+        (Some(at), _) => format!("{} {}", view.status().to_string().replace('_', " "), when(at)),
     };
     let separator = if view.comment.is_empty() { "" } else { ": " };
     let heading =

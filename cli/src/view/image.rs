@@ -12,11 +12,12 @@ pub(super) fn fields(images: &[ImageView]) -> Vec<(&'static str, String)> {
 
     let mut fields = Vec::new();
     for image in shown.into_iter().take(IMAGES_SHOWN) {
+        let runtimes: Vec<String> = image.runtimes().map(|runtime| runtime.to_string()).collect();
         fields.extend([
             ("image", image.name.clone()),
             ("digest", image.digest.clone()),
             ("changed from", image.previous_digest.clone()),
-            ("runtime", image.runtimes.join(", ")),
+            ("runtime", runtimes.join(", ")),
             ("warning", image.warning.clone()),
         ]);
     }

@@ -1,4 +1,5 @@
 use berth_client::api::{JobInstanceView, JobVersionView, JobView, RunView};
+use berth_client::time;
 use berth_proto::convert::job_spec::schedule_from_proto;
 use berth_types::job_spec::Overlap;
 use jiff::tz::TimeZone;
@@ -17,9 +18,11 @@ pub(crate) fn list(jobs: &[JobView], now_ms: u64) -> String {
         let cells = [
             format!("{}/{}", job.tenant, job.name),
             job.version.to_string(),
-            state(job).to_owned(),
+            state(job),
             schedule(job),
-            job.next_fire_ms.map_or_else(|| "-".to_owned(), |at| units::relative(now_ms, at)),
+            job.next_fire_at
+                .map(time::timestamp_ms)
+                .map_or_else(|| "-".to_owned(), |at| units::relative(now_ms, at)),
             if job.is_template { "-".to_owned() } else { job.active_runs.to_string() },
             job.runs.first().map_or_else(|| "-".to_owned(), |run| last(run, now_ms)),
             or_dash(job.owner.clone()),
@@ -32,8 +35,13 @@ pub(crate) fn list(jobs: &[JobView], now_ms: u64) -> String {
 
 pub(crate) fn versions(versions: &[JobVersionView]) -> String {
     let mut table = Table::new(["VERSION", "SUBMITTED", "BY", "NOTE"]).right([0]);
-    for JobVersionView { version, applied_ms, by, note } in versions {
-        table.row([version.to_string(), units::timestamp(*applied_ms), by.clone(), note.clone()]);
+    for JobVersionView { version, applied_at, by, note } in versions {
+        table.row([
+            version.to_string(),
+            units::timestamp(time::timestamp_ms(*applied_at)),
+            by.clone(),
+            note.clone(),
+        ]);
     }
     table.render()
 }
@@ -41,13 +49,14 @@ pub(crate) fn versions(versions: &[JobVersionView]) -> String {
 /// Renders one row for each tenant that a template applies to, and then why tenants are blocked.
 pub(crate) fn instances(instances: &[JobInstanceView], now_ms: u64) -> String {
     let mut table = Table::new(["TENANT", "STATE", "VERSION", "NEXT", "ACTIVE", "LAST"]).right([2, 4]);
-    for JobInstanceView { tenant, state, template_version, job, .. } in instances {
-        let job = job.as_ref();
+    for instance in instances {
+        let job = instance.job.as_ref();
         let cells = [
-            Some(tenant.clone()),
-            Some(state.clone()),
-            template_version.map(|version| version.to_string()),
-            job.and_then(|job| job.next_fire_ms).map(|at| units::relative(now_ms, at)),
+            Some(instance.tenant.clone()),
+            Some(instance.state().to_string()),
+            instance.template_version.map(|version| version.to_string()),
+            job.and_then(|job| job.next_fire_at.map(time::timestamp_ms))
+                .map(|at| units::relative(now_ms, at)),
             job.map(|job| job.active_runs.to_string()),
             job.and_then(|job| job.runs.first()).map(|run| last(run, now_ms)),
         ];
@@ -64,7 +73,7 @@ fn label_list(job: &JobView) -> String {
 
 /// The status of the latest run, such as `failed 6h ago`.
 fn last(run: &RunView, now_ms: u64) -> String {
-    let at = run.ended_ms.unwrap_or(run.created_ms);
+    let at = time::timestamp_ms(run.ended_at.or(run.created_at));
     format!("{} {}", labels::run_status(run), units::relative(now_ms, at))
 }
 
@@ -88,8 +97,10 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
         let value = rules.iter().find(|(field, _)| *field == name).map(|(_, value)| value.clone());
         (name, value.unwrap_or_default())
     };
-    let next =
-        job.next_fire_ms.map(|at| format!("{} ({})", units::timestamp(at), units::relative(now_ms, at)));
+    let next = job
+        .next_fire_at
+        .map(time::timestamp_ms)
+        .map(|at| format!("{} ({})", units::timestamp(at), units::relative(now_ms, at)));
     let template = if job.template_tenant.is_empty() {
         String::new()
     } else {
@@ -105,7 +116,7 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
             "source",
             job.source.iter().map(|source| format!("{}/{}", source.repository, source.path)).collect(),
         ),
-        ("kind", labels::job_kind(job.kind()).to_owned()),
+        ("kind", job.kind().to_string()),
         ("state", long_state(job, now_ms)),
         ("cause", job.health.as_ref().map(|health| health.text.clone()).unwrap_or_default()),
         ("instance of", template),
@@ -120,10 +131,14 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
         ("tasks", job.tasks.to_string()),
         (
             "updated",
-            format!("{} ({})", units::timestamp(job.updated_ms), units::relative(now_ms, job.updated_ms)),
+            format!(
+                "{} ({})",
+                units::timestamp(time::timestamp_ms(job.updated_at)),
+                units::relative(now_ms, time::timestamp_ms(job.updated_at))
+            ),
         ),
     ]);
-    if !job.next_ms.is_empty() {
+    if !job.next_times.is_empty() {
         text.push('\n');
         text.push_str(&next_fire_times(job, local_zone));
     }
@@ -145,8 +160,10 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
 /// The next scheduled times, in the schedule's time zone and, if it differs, in the user's.
 fn next_fire_times(job: &JobView, local_zone: &TimeZone) -> String {
     let (name, zone) = schedule_zone(job);
-    let in_schedule_zone: Vec<String> = job.next_ms.iter().map(|at| units::in_zone(*at, &zone)).collect();
-    let in_local_zone: Vec<String> = job.next_ms.iter().map(|at| units::in_zone(*at, local_zone)).collect();
+    let in_schedule_zone: Vec<String> =
+        job.next_times.iter().map(|at| units::in_zone(time::timestamp_ms(*at), &zone)).collect();
+    let in_local_zone: Vec<String> =
+        job.next_times.iter().map(|at| units::in_zone(time::timestamp_ms(*at), local_zone)).collect();
     let header = format!("NEXT IN {name}");
     if in_local_zone == in_schedule_zone {
         let mut table = Table::new([header.as_str()]);
@@ -180,12 +197,12 @@ pub(crate) fn outcomes(job: &JobView) -> String {
     for due in &job.outcomes {
         let more = if due.count > 1 { format!(", {} times", due.count) } else { String::new() };
         let outcome = if due.run.is_empty() {
-            format!("skipped: {}{more}", due.skipped)
+            format!("skipped: {}{more}", due.skipped())
         } else {
             let state = if due.state.is_empty() { "" } else { ": " };
             format!("run {}{state}{}", due.run, due.state)
         };
-        table.row([units::in_zone(due.logical_date_ms, &zone), outcome]);
+        table.row([units::in_zone(time::timestamp_ms(due.logical_date), &zone), outcome]);
     }
     table.render()
 }
@@ -194,24 +211,33 @@ pub(crate) fn outcomes(job: &JobView) -> String {
 pub(crate) const TRIGGERS_INACTIVE: &str = "the job's schedule and other triggers are inactive, because it has \
     never been applied; to activate them, use `berth job apply`";
 
-fn state(job: &JobView) -> &str {
+fn state(job: &JobView) -> String {
     match (job.enabled, &job.pause) {
-        (false, _) => "stopped",
-        (true, Some(_)) => "paused",
-        (true, None) if job.is_template => "template",
-        (true, None) if job.triggers_inactive => "not applied",
-        (true, None) => job.health.as_ref().map_or("enabled", |health| health.status.as_str()),
+        (false, _) => "stopped".to_owned(),
+        (true, Some(_)) => "paused".to_owned(),
+        (true, None) if job.is_template => "template".to_owned(),
+        (true, None) if job.triggers_inactive => "not applied".to_owned(),
+        (true, None) => {
+            job.health.as_ref().map_or_else(|| "enabled".to_owned(), |health| health.status().to_string())
+        }
     }
 }
 
 /// Describes a job's state in full, such as `paused by ann 2h ago, until 2026-07-31T12:10:00Z: the source is
 /// down`.
 fn long_state(job: &JobView, now_ms: u64) -> String {
-    let Some(pause) = job.pause.as_ref().filter(|_| job.enabled) else { return state(job).to_owned() };
-    let until =
-        pause.until_ms.map(|until| format!(", until {}", units::timestamp(until))).unwrap_or_default();
+    let Some(pause) = job.pause.as_ref().filter(|_| job.enabled) else { return state(job) };
+    let until = pause
+        .until
+        .map(time::timestamp_ms)
+        .map(|until| format!(", until {}", units::timestamp(until)))
+        .unwrap_or_default();
     let note = if pause.note.is_empty() { String::new() } else { format!(": {}", pause.note) };
-    format!("paused by {} {}{until}{note}", pause.by, units::relative(now_ms, pause.since_ms))
+    format!(
+        "paused by {} {}{until}{note}",
+        pause.by,
+        units::relative(now_ms, time::timestamp_ms(pause.since))
+    )
 }
 
 fn schedule(job: &JobView) -> String {
@@ -220,6 +246,7 @@ fn schedule(job: &JobView) -> String {
 
 #[cfg(test)]
 mod tests {
+    use berth_client::api::SkipReason;
     use berth_proto::convert::job_spec::schedule_to_proto;
     use berth_types::job_spec::{Pattern, Recurrence, Schedule};
     use berth_types::time::Millis;
@@ -229,8 +256,8 @@ mod tests {
     #[test]
     fn shows_schedule_and_outcomes() {
         let now = 1_785_499_439_000;
-        let due = |logical_date_ms, run: &str, skipped: &str, count| berth_client::api::OutcomeView {
-            logical_date_ms,
+        let due = |logical_date_ms, run: &str, skipped: SkipReason, count| berth_client::api::OutcomeView {
+            logical_date: Some(time::timestamp(logical_date_ms)),
             run: run.into(),
             skipped: skipped.into(),
             count,
@@ -244,8 +271,8 @@ mod tests {
             kind: 1,
             priority: 50,
             schedule_text: "every 10m".into(),
-            next_fire_ms: Some(now + 361_000),
-            updated_ms: now - 7_200_000,
+            next_fire_at: Some(time::timestamp(now + 361_000)),
+            updated_at: Some(time::timestamp(now - 7_200_000)),
             tasks: 3,
             active_runs: 1,
             concurrency_limit: Some(2),
@@ -259,10 +286,10 @@ mod tests {
                     Overlap::BufferAll,
                 )
             })),
-            next_ms: vec![now + 361_000, now + 961_000],
+            next_times: vec![time::timestamp(now + 361_000), time::timestamp(now + 961_000)],
             outcomes: vec![
-                due(now - 239_000, "3kd9f2m7q0xw4vbn8zr5h1tjye", "", 1),
-                due(now - 839_000, "", "overlap", 2),
+                due(now - 239_000, "3kd9f2m7q0xw4vbn8zr5h1tjye", SkipReason::Unspecified, 1),
+                due(now - 839_000, "", SkipReason::Overlap, 2),
             ],
             ..JobView::default()
         };

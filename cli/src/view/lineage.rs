@@ -1,6 +1,7 @@
 //! Renders datasets and the lineage of their time windows, as text and in Graphviz DOT format.
 
-use berth_client::api::{DatasetView, TraceReply, WindowRange, WindowView};
+use berth_client::api::{DatasetView, TraceReply, WindowRange, WindowState, WindowView};
+use berth_client::time;
 use berth_spec::escape;
 use berth_types::name::pluralize;
 
@@ -41,8 +42,8 @@ pub(crate) fn datasets(datasets: &[DatasetView]) -> String {
 pub(crate) fn lineage(lineage: &TraceReply, expand: bool) -> String {
     let mut table = Table::new(["", "JOB", "WINDOW", "STATE", "RUN", "MATERIALIZED", "VERSION", "REASON"]);
     let is_same = |one: &WindowView, next: &WindowView| {
-        let is_adjacent =
-            one.range.as_ref().map(|range| range.until_ms) == next.range.as_ref().map(|range| range.from_ms);
+        let is_adjacent = one.range.as_ref().map(|range| range.end_time)
+            == next.range.as_ref().map(|range| range.start_time);
         !expand
             && is_adjacent
             && (one.depth, &one.tenant, &one.job, &one.state)
@@ -54,7 +55,7 @@ pub(crate) fn lineage(lineage: &TraceReply, expand: bool) -> String {
         let role =
             ["upstream", "this", "downstream"][usize::from(first.depth >= 0) + usize::from(first.depth > 0)];
         let (window, run, data_version) = match (group.len(), first.run.as_str()) {
-            (1, "") if first.materialized_ms.is_some() => {
+            (1, "") if first.materialized_at.is_some() => {
                 (name(first).to_owned(), "accepted".to_owned(), String::new())
             }
             (1, run) => {
@@ -66,7 +67,7 @@ pub(crate) fn lineage(lineage: &TraceReply, expand: bool) -> String {
         };
         let materialized = group
             .iter()
-            .filter_map(|window| window.materialized_ms)
+            .filter_map(|window| window.materialized_at.map(time::timestamp_ms))
             .max()
             .map(units::timestamp)
             .unwrap_or_default();
@@ -75,7 +76,7 @@ pub(crate) fn lineage(lineage: &TraceReply, expand: bool) -> String {
             role.to_owned(),
             job,
             window,
-            first.state.clone(),
+            first.state().to_string(),
             run,
             materialized,
             data_version,
@@ -107,7 +108,7 @@ pub(crate) fn datasets_as_dot(datasets: &[DatasetView]) -> String {
         lines.push(format!(
             "{} [color={}]",
             quoted(&job),
-            color(if dataset.stale > 0 { "stale" } else { "fresh" })
+            color(if dataset.stale > 0 { WindowState::Stale } else { WindowState::Fresh })
         ));
         for input in &dataset.inputs {
             let external = input.producers.is_empty().then_some(&input.uri);
@@ -126,10 +127,11 @@ pub(crate) fn datasets_as_dot(datasets: &[DatasetView]) -> String {
 
 pub(crate) fn lineage_as_dot(lineage: &TraceReply) -> String {
     let nodes = lineage.windows.iter().enumerate().map(|(at, window)| {
-        let label = quoted(&format!("{}/{} {} ({})", window.tenant, window.job, name(window), window.state));
+        let label =
+            quoted(&format!("{}/{} {} ({})", window.tenant, window.job, name(window), window.state()));
         format!(
             "{at} [label={label}, color={}, penwidth={}]",
-            color(&window.state),
+            color(window.state()),
             if window.depth == 0 { 3 } else { 1 }
         )
     });
@@ -164,10 +166,10 @@ fn uris(what: &str, mut uris: Vec<&String>, expand: bool) -> String {
     }
 }
 
-fn color(state: &str) -> &'static str {
+fn color(state: WindowState) -> &'static str {
     match state {
-        "fresh" => "darkgreen",
-        "stale" => "darkorange",
+        WindowState::Fresh => "darkgreen",
+        WindowState::Stale => "darkorange",
         _ => "gray",
     }
 }

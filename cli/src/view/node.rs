@@ -1,4 +1,5 @@
 use berth_client::api::{CertificateView, NodeBinding, NodeFacts, NodeState, NodeView};
+use berth_client::time;
 use berth_types::model::{DEFAULT_POOL, POOL_ATTRIBUTE};
 
 use crate::output::table::{Table, key_values};
@@ -46,16 +47,21 @@ pub(crate) fn has_work(node: &NodeView) -> bool {
 pub(crate) fn show(node: &NodeView, now_ms: u64) -> String {
     let host = node.facts.clone().unwrap_or_default();
     let drain = node.drain.as_ref().map(|drain| {
-        let deadline = match drain.deadline_ms {
+        let deadline = match drain.deadline.map(time::timestamp_ms) {
             Some(at) => format!("remaining tasks will be stopped {}", units::relative(now_ms, at)),
             None if drain.cordon => "cordoned, so running tasks and service instances stay".to_owned(),
             None => "running tasks are allowed to finish".to_owned(),
         };
-        format!("requested by {} {}; {deadline}", drain.by, units::relative(now_ms, drain.since_ms))
+        format!(
+            "requested by {} {}; {deadline}",
+            drain.by,
+            units::relative(now_ms, time::timestamp_ms(drain.since))
+        )
     });
     let unhealthy = node.unhealthy.as_ref();
-    let unhealthy = unhealthy
-        .map(|unhealthy| format!("{}: {}", units::relative(now_ms, unhealthy.since_ms), unhealthy.text));
+    let unhealthy = unhealthy.map(|unhealthy| {
+        format!("{}: {}", units::relative(now_ms, time::timestamp_ms(unhealthy.since)), unhealthy.text)
+    });
     let previous = match node.previous_host_attempts {
         0 => String::new(),
         tasks => format!(
@@ -78,7 +84,10 @@ pub(crate) fn show(node: &NodeView, now_ms: u64) -> String {
     let mut text = key_values([
         ("node", node.name.clone()),
         ("state", labels::node(node)),
-        ("lost", node.lost_ms.map(|at| units::relative(now_ms, at)).unwrap_or_default()),
+        (
+            "lost",
+            node.lost_at.map(time::timestamp_ms).map(|at| units::relative(now_ms, at)).unwrap_or_default(),
+        ),
         ("drain", drain.unwrap_or_default()),
         ("unhealthy", unhealthy.unwrap_or_default()),
         ("previous", previous),
@@ -96,11 +105,7 @@ pub(crate) fn show(node: &NodeView, now_ms: u64) -> String {
     }
     let mut executors = Table::new(["EXECUTOR", "STATE", "DETAIL"]);
     for status in &host.executors {
-        executors.row([
-            labels::executor(status.kind()).to_owned(),
-            labels::executor_status(status),
-            status.detail.clone(),
-        ]);
+        executors.row([status.kind().to_string(), labels::executor_status(status), status.detail.clone()]);
     }
     let mut attributes = Table::new(["ATTRIBUTE", "VALUE"]);
     for (name, value) in &host.attributes {
@@ -130,10 +135,10 @@ pub(crate) fn binding(binding: &NodeBinding) -> String {
 }
 
 fn certificate(certificate: &CertificateView, now_ms: u64) -> String {
-    let when = units::relative(now_ms, certificate.expires_ms);
+    let when = units::relative(now_ms, time::timestamp_ms(certificate.expires_at));
     if certificate.revoked {
         "revoked".to_owned()
-    } else if certificate.expires_ms <= now_ms {
+    } else if time::timestamp_ms(certificate.expires_at) <= now_ms {
         format!("expired {when}; restart the agent with a token from `berth operator join-token agent`")
     } else {
         format!("expires {when}")
@@ -157,7 +162,7 @@ fn executors(facts: &NodeFacts) -> String {
                 (true, false) => " (reduced isolation)",
                 (true, true) => "",
             };
-            format!("{}{state}", labels::executor(status.kind()))
+            format!("{}{state}", status.kind())
         })
         .collect();
     statuses.join(", ")
@@ -198,8 +203,8 @@ mod tests {
         let drain = DrainView {
             awaits_runs: false,
             by: "ann".into(),
-            since_ms: now - 60_000,
-            deadline_ms: Some(now + 240_000),
+            since: Some(time::timestamp(now - 60_000)),
+            deadline: Some(time::timestamp(now + 240_000)),
             cordon: false,
         };
         let node = NodeView {
@@ -248,7 +253,10 @@ mod tests {
     #[test]
     fn unhealthy_node_shows_reason() {
         let now = 1_785_499_439_000;
-        let unhealthy = UnhealthyView { text: "no space on /var/lib/berth".into(), since_ms: now - 60_000 };
+        let unhealthy = UnhealthyView {
+            text: "no space on /var/lib/berth".into(),
+            since: Some(time::timestamp(now - 60_000)),
+        };
         let node = NodeView {
             name: "node-1".into(),
             state: NodeState::Ready.into(),

@@ -1,6 +1,7 @@
 //! Renders notifications and their delivery status.
 
 use berth_client::api::{NotificationState, NotificationView};
+use berth_client::time;
 use berth_spec::escape;
 
 use crate::output::table::Table;
@@ -19,7 +20,7 @@ pub(crate) fn list(notifications: &[NotificationView], now_ms: u64) -> String {
         };
         table.row([
             notification.id.to_string(),
-            units::relative(now_ms, notification.created_ms),
+            units::relative(now_ms, time::timestamp_ms(notification.created_at)),
             notification.channel.clone(),
             labels::notification_trigger(notification).to_owned(),
             or_dash(job.to_owned()),
@@ -35,13 +36,13 @@ pub(crate) fn list(notifications: &[NotificationView], now_ms: u64) -> String {
 /// Describes a notification's delivery state, such as `delivered`, `abandoned` or `retry in 5m`.
 fn state(notification: &NotificationView, now_ms: u64) -> String {
     match notification.state() {
-        NotificationState::Waiting if notification.at_ms > now_ms => {
-            format!("retry {}", units::relative(now_ms, notification.at_ms))
+        NotificationState::Waiting if time::timestamp_ms(notification.time) > now_ms => {
+            format!("retry {}", units::relative(now_ms, time::timestamp_ms(notification.time)))
         }
         NotificationState::Waiting => "sending".to_owned(),
         state @ (NotificationState::Delivered
         | NotificationState::Abandoned
-        | NotificationState::Unspecified) => labels::notification_state(state).replace('_', " "),
+        | NotificationState::Unspecified) => state.to_string(),
     }
 }
 
@@ -88,9 +89,9 @@ mod tests {
             tenant: "acme".into(),
             job: "nightly".into(),
             run: "0123456789abcdefghjkmnpqrs".into(),
-            created_ms: 1_000_000,
+            created_at: Some(time::timestamp(1_000_000)),
             state: state.into(),
-            at_ms,
+            time: Some(time::timestamp(at_ms)),
             attempts: tries,
             error: error.into(),
         };

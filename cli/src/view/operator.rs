@@ -2,11 +2,12 @@
 
 use berth_client::Error;
 use berth_client::api::{MemberView, StandbysReply, StatusReply};
+use berth_client::time;
 use berth_spec::escape;
 use berth_types::time::Millis;
 
 use crate::output::table::Table;
-use crate::output::{labels, units};
+use crate::output::units;
 
 pub(crate) fn members(members: &[MemberView]) -> String {
     let mut table =
@@ -21,7 +22,7 @@ pub(crate) fn members(members: &[MemberView]) -> String {
         };
         table.row([
             member.id.to_string(),
-            labels::member_role(member.role()).to_owned(),
+            member.role().to_string(),
             member.address.clone(),
             client.to_owned(),
             member.match_index.map_or_else(|| "-".to_owned(), |index| index.to_string()),
@@ -44,13 +45,13 @@ pub(crate) fn standbys(site: &StandbysReply) -> String {
             standby.id.to_string(),
             standby.address.clone(),
             standby.lag_entries.map_or_else(unknown, |entries| entries.to_string()),
-            standby.lag_ms.map_or_else(unknown, units::duration),
-            standby.blob_lag_ms.map_or_else(unknown, units::duration),
+            standby.lag.map(time::duration_ms).map_or_else(unknown, units::duration),
+            standby.blob_lag.map(time::duration_ms).map_or_else(unknown, units::duration),
             if standby.reachable { "reachable" } else { "unreachable" }.to_owned(),
         ]);
     }
     let mut text = table.render();
-    if let Some(duration) = site.fence_after_ms.map(units::duration) {
+    if let Some(duration) = site.fence_after.map(time::duration_ms).map(units::duration) {
         text.push_str(&format!("\nthe cluster stops serving if no standby responds for {duration}\n"));
     }
     if site.switching_over {
@@ -76,11 +77,11 @@ pub(crate) fn status(responses: &[(String, Result<StatusReply, Error>)]) -> Stri
                 table.row([
                     endpoint.clone(),
                     status.member_id.to_string(),
-                    labels::member_role(status.role()).to_owned(),
+                    status.role().to_string(),
                     status.term.to_string(),
                     status.commit_index.to_string(),
                     status.applied_index.to_string(),
-                    units::duration(status.uptime_ms),
+                    units::duration(time::duration_ms(status.uptime)),
                     state(status),
                 ]);
                 for alarm in &status.alarms {
@@ -117,16 +118,16 @@ fn state(status: &StatusReply) -> String {
 }
 
 fn cluster_summary(status: &StatusReply) -> String {
-    let maintenance = status.maintenance_until_ms.map(|until| {
-        let left = units::relative(status.time_ms, until);
+    let maintenance = status.maintenance_until.map(time::timestamp_ms).map(|until| {
+        let left = units::relative(time::timestamp_ms(status.time), until);
         format!("\na maintenance window is active and ends {left}; to end it now: berth operator maintenance --end")
     });
-    let stop_after = Millis::from_secs(status.stop_after_s.into());
+    let stop_after = Millis(time::duration_ms(status.stop_after));
     let retention = status.retention.as_ref().map(|retention| {
         format!(
             "\nrun details are retained for {}, or {} for failed runs, up to {} ({} used)",
-            Millis(retention.succeeded_ms),
-            Millis(retention.failed_ms),
+            Millis(time::duration_ms(retention.succeeded)),
+            Millis(time::duration_ms(retention.failed)),
             units::bytes(retention.bytes),
             units::bytes(retention.used_bytes),
         )
@@ -170,14 +171,14 @@ mod tests {
             leader_id: 1,
             commit_index: 120,
             applied_index: 120,
-            uptime_ms: 65_000,
+            uptime: Some(time::duration(65_000)),
             nodes_ready: 2,
             active_runs: 1,
             tasks_running: 8,
             tasks_waiting: 4,
-            stop_after_s: 600,
-            time_ms: 1_000_000,
-            maintenance_until_ms: Some(4_600_000),
+            stop_after: Some(time::duration(600_000)),
+            time: Some(time::timestamp(1_000_000)),
+            maintenance_until: Some(time::timestamp(4_600_000)),
             ..StatusReply::default()
         };
         let full = StatusReply {

@@ -1,18 +1,20 @@
 use berth_client::api::{InstanceView, PoolView, Scaling};
+use berth_client::time;
 use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Millis;
 
 use crate::output::table::{Table, key_values};
-use crate::output::{labels, units};
+use crate::output::units;
 
 pub(crate) fn list(pools: &[PoolView]) -> String {
     let mut table = Table::new(["POOL", "POLICY", "NODES", "CPU", "MEMORY", "INSTANCES"]).right([2]);
     for pool in pools {
         let spec = pool.spec.clone().unwrap_or_default();
+        let policy = spec.policy().to_string();
         let instances = spec.scaling.map(|scaling| size(pool, &scaling)).unwrap_or_default();
         table.row([
             spec.name,
-            spec.policy,
+            policy,
             pool.nodes.to_string(),
             usage(pool, CPU),
             usage(pool, MEMORY),
@@ -28,15 +30,17 @@ pub(crate) fn list(pools: &[PoolView]) -> String {
 
 pub(crate) fn show(pool: &PoolView, now_ms: u64) -> String {
     let spec = pool.spec.clone().unwrap_or_default();
+    let policy = spec.policy().to_string();
     let size = spec.scaling.as_ref().map(|scaling| size(pool, scaling));
     let shape = spec.scaling.as_ref().map(|scaling| units::limits(&scaling.shape));
     let scaling = spec.scaling.unwrap_or_default();
     let duration = |ms: Option<u64>| ms.map(|ms| Millis(ms).to_string()).unwrap_or_default();
     let attributes: Vec<_> =
         scaling.attributes.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let executors: Vec<String> = scaling.executors().map(|kind| kind.to_string()).collect();
     let settings = key_values([
         ("pool", spec.name),
-        ("policy", spec.policy),
+        ("policy", policy),
         ("nodes", pool.nodes.to_string()),
         ("cpu", usage(pool, CPU)),
         ("memory", usage(pool, MEMORY)),
@@ -45,10 +49,10 @@ pub(crate) fn show(pool: &PoolView, now_ms: u64) -> String {
         ("instances", size.unwrap_or_default()),
         ("shape", shape.unwrap_or_default()),
         ("attributes", attributes.join(", ")),
-        ("executors", scaling.executors.join(", ")),
+        ("executors", executors.join(", ")),
         ("missing", pool.missing.join(", ")),
-        ("cool-down", duration(scaling.cool_down_ms)),
-        ("start timeout", duration(scaling.start_timeout_ms)),
+        ("cool-down", duration(scaling.cool_down.map(time::duration_ms))),
+        ("start timeout", duration(scaling.start_timeout.map(time::duration_ms))),
     ]);
     if pool.instances.is_empty() {
         settings
@@ -62,11 +66,14 @@ fn instances(instances: &[InstanceView], now_ms: u64) -> String {
     for instance in instances {
         table.row([
             instance.name.clone(),
-            labels::instance_state(instance.state()).to_owned(),
-            units::relative(now_ms, instance.requested_ms),
+            instance.state().to_string(),
+            units::relative(now_ms, time::timestamp_ms(instance.requested_at)),
             instance
-                .registered_ms
-                .map(|registered| units::duration(registered.saturating_sub(instance.requested_ms)))
+                .registered_at
+                .map(time::timestamp_ms)
+                .map(|registered| {
+                    units::duration(registered.saturating_sub(time::timestamp_ms(instance.requested_at)))
+                })
                 .unwrap_or_default(),
             instance
                 .error
@@ -82,7 +89,7 @@ fn size(pool: &PoolView, scaling: &Scaling) -> String {
     let count_suffix = |count, word| if count == 0 { String::new() } else { format!(", {count} {word}") };
     let pending = count_suffix(pool.pending, "pending");
     let terminating = count_suffix(pool.terminating, "terminating");
-    format!("{} up{pending}{terminating} ({} to {})", pool.up, scaling.min, scaling.max)
+    format!("{} up{pending}{terminating} ({} to {})", pool.up, scaling.min(), scaling.max())
 }
 
 fn usage(pool: &PoolView, resource: &str) -> String {

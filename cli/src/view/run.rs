@@ -1,6 +1,9 @@
 //! Renders runs and their steps.
 
-use berth_client::api::{RunRetries, RunState, RunView, StepState, StepView, WaitReason, wait_reason};
+use berth_client::api::{
+    RunCause, RunRetries, RunState, RunView, StepState, StepView, WaitReason, wait_reason,
+};
+use berth_client::time;
 use berth_types::name::pluralize;
 
 use crate::output::table::{Table, key_values};
@@ -14,13 +17,13 @@ pub(crate) fn list(runs: &[RunView], now_ms: u64) -> String {
         table.row([
             labels::short_id(&run.id).to_owned(),
             format!("{}/{}", run.tenant, run.job),
-            labels::run_status(run).to_owned(),
+            labels::run_status(run).to_string(),
             match run.tasks_tolerated {
                 0 => format!("{}/{}", run.tasks_succeeded, run.tasks),
                 tolerated => format!("{}/{}, {tolerated} tolerated", run.tasks_succeeded, run.tasks),
             },
-            units::timestamp(run.logical_date_ms),
-            units::relative(now_ms, run.created_ms),
+            units::timestamp(time::timestamp_ms(run.logical_date)),
+            units::relative(now_ms, time::timestamp_ms(run.created_at)),
             elapsed(run, now_ms),
             run.failure.clone(),
         ]);
@@ -43,7 +46,7 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
     let state = match run.state() {
         RunState::Ended => format!("ended: {}", labels::run(run)),
         RunState::Cancelling => format!("cancelling, requested by {}", run.cancelled_by),
-        _ => labels::run_status(run).to_owned(),
+        _ => labels::run_status(run).to_string(),
     };
     let fields = [
         ("run", run.id.clone()),
@@ -56,10 +59,10 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         // Omit the logical date if it adds nothing, as for a manual run, where it equals the creation time.
         (
             "logical date",
-            if run.logical_date_ms == run.created_ms || !run.window.is_empty() {
+            if run.logical_date == run.created_at || !run.window.is_empty() {
                 String::new()
             } else {
-                units::timestamp(run.logical_date_ms)
+                units::timestamp(time::timestamp_ms(run.logical_date))
             },
         ),
         ("time zone", run.timezone.clone()),
@@ -74,7 +77,11 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         ),
         (
             "created",
-            format!("{} ({})", units::timestamp(run.created_ms), units::relative(now_ms, run.created_ms)),
+            format!(
+                "{} ({})",
+                units::timestamp(time::timestamp_ms(run.created_at)),
+                units::relative(now_ms, time::timestamp_ms(run.created_at))
+            ),
         ),
         ("took", elapsed(run, now_ms) + if run.retries.is_some() { " since it was retried" } else { "" }),
         ("blocked jobs", run.blocked_jobs.join(", ")),
@@ -132,12 +139,12 @@ fn tolerated(run: &RunView) -> String {
 fn cause(run: &RunView) -> String {
     let source = [&run.upstream_run, &run.parent_run].into_iter().find(|id| !id.is_empty());
     let upstream = source.map(|id| format!(" run {id}")).unwrap_or_default();
-    let root = if matches!(&*run.cause, "after" | "parent") {
-        format!(" ({})", run.root_cause)
+    let root = if matches!(run.cause(), RunCause::After | RunCause::Parent) {
+        format!(" ({})", run.root_cause())
     } else {
         String::new()
     };
-    format!("{}{upstream}{root}", run.cause)
+    format!("{}{upstream}{root}", run.cause())
 }
 
 /// Returns the reason why a run has not started, or `None` if it has.
@@ -156,7 +163,7 @@ pub(crate) fn steps(steps: &[StepView], now_ms: u64) -> String {
         let number = |n: u32| if n == 0 { "-".to_owned() } else { n.to_string() };
         table.row([
             if step.array { format!("{}[]", step.name) } else { step.name.clone() },
-            step_state(step).to_owned(),
+            step_state(step),
             done(step),
             number(step.live),
             number(step.ready),
@@ -174,7 +181,7 @@ fn finished_steps(steps: &[StepView], now_ms: u64) -> String {
     for step in steps {
         table.row([
             if step.array { format!("{}[]", step.name) } else { step.name.clone() },
-            step_state(step).to_owned(),
+            step_state(step),
             done(step),
             failures(step),
             why(step, now_ms),
@@ -199,8 +206,8 @@ fn failures(step: &StepView) -> String {
 }
 
 /// Returns the state of a step. For an unfinished step, it is derived from the step's tasks.
-pub(crate) fn step_state(step: &StepView) -> &'static str {
-    match step.state() {
+pub(crate) fn step_state(step: &StepView) -> String {
+    let derived = match step.state() {
         StepState::Open
             if step.wait.as_ref().is_some_and(|wait| wait.kind() == wait_reason::Kind::Approval) =>
         {
@@ -211,8 +218,9 @@ pub(crate) fn step_state(step: &StepView) -> &'static str {
         StepState::Open => "waiting",
         StepState::Failed if step.tolerated => "tolerated",
         StepState::Failed if never_ran(step) => "not run",
-        state => labels::step_state(state),
-    }
+        state => return state.to_string(),
+    };
+    derived.to_owned()
 }
 
 pub(crate) fn is_unfinished(step: &StepView) -> bool {
@@ -256,7 +264,7 @@ pub(crate) fn why(step: &StepView, now_ms: u64) -> String {
 /// repeating the line.
 pub(crate) fn why_without_times(step: &StepView) -> String {
     let mut step = step.clone();
-    step.wait.iter_mut().for_each(|wait| wait.at_ms = None);
+    step.wait.iter_mut().for_each(|wait| wait.until = None);
     step.disconnection
         .take()
         .map_or_else(|| why(&step, 0), |disconnection| format!("node {} is disconnected", disconnection.node))
@@ -264,14 +272,14 @@ pub(crate) fn why_without_times(step: &StepView) -> String {
 
 fn retried(retries: &RunRetries, now_ms: u64) -> String {
     let times = if retries.count == 1 { "once".to_owned() } else { format!("{} times, last", retries.count) };
-    format!("{times} by {} ({})", retries.by, units::relative(now_ms, retries.at_ms))
+    format!("{times} by {} ({})", retries.by, units::relative(now_ms, time::timestamp_ms(retries.time)))
 }
 
 /// The run's duration. For a retried run, this is measured from the retry, because the earlier end time is
 /// not recorded.
 pub(crate) fn elapsed(run: &RunView, now_ms: u64) -> String {
-    let started = run.retries.as_ref().map_or(run.created_ms, |retries| retries.at_ms);
-    units::duration(run.ended_ms.unwrap_or(now_ms).saturating_sub(started))
+    let started = time::timestamp_ms(run.retries.as_ref().map_or(run.created_at, |retries| retries.time));
+    units::duration(run.ended_at.map_or(now_ms, time::timestamp_ms).saturating_sub(started))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Renders search results.
 
-use berth_client::api::{ErrorGroup, FindReply, Hit};
+use berth_client::api::{ErrorGroup, FindReply, Hit, LogStream};
+use berth_client::time;
 use berth_spec::escape;
 use berth_types::name::pluralize;
 
@@ -29,8 +30,11 @@ pub(crate) fn groups(groups: &[ErrorGroup]) -> String {
     let now = units::now_ms();
     let mut table = Table::new(["COUNT", "JOBS", "FIRST", "LAST", "GROUP", "ERROR"]).right([0, 1]);
     for group in groups {
-        let [first, last] = [group.oldest_ms, group.newest.as_ref().map_or(0, |hit| hit.time_ms)]
-            .map(|ms| units::relative(now, ms));
+        let [first, last] = [
+            time::timestamp_ms(group.oldest_at),
+            group.newest.as_ref().map_or(0, |hit| time::timestamp_ms(hit.time)),
+        ]
+        .map(|ms| units::relative(now, ms));
         table.row([
             group.lines.to_string(),
             group.jobs.to_string(),
@@ -66,21 +70,34 @@ fn source(hit: &Hit) -> String {
     let job = if hit.job.is_empty() { hit.tenant.clone() } else { format!("{}/{}", hit.tenant, hit.job) };
     let task = labels::task(&hit.task, hit.index.unwrap_or(0), "", hit.index.is_some());
     let attempt = if hit.attempt > 1 { format!("attempt {}", hit.attempt) } else { String::new() };
-    let kind = if hit.stream.is_empty() { format!("({})", hit.kind) } else { String::new() };
-    let parts =
-        [&units::timestamp(hit.time_ms), &job, labels::short_id(&hit.run), &task, &attempt, &hit.node, &kind];
+    let kind =
+        if hit.stream() == LogStream::Unspecified { format!("({})", hit.kind()) } else { String::new() };
+    let parts = [
+        &units::timestamp(time::timestamp_ms(hit.time)),
+        &job,
+        labels::short_id(&hit.run),
+        &task,
+        &attempt,
+        &hit.node,
+        &kind,
+    ];
     escape(&parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ")).to_string()
 }
 
 /// A one-line histogram between the first and last timestamps, or `None` if there is only one bucket.
 fn histogram(found: &FindReply) -> Option<String> {
     let [first, .., last] = &found.histogram[..] else { return None };
-    let from = first.from_ms;
-    let until = last.from_ms + found.bucket_ms;
-    let bucket_ms = found.bucket_ms.max(1);
+    let from = time::timestamp_ms(first.start_time);
+    let until = time::timestamp_ms(last.start_time) + time::duration_ms(found.bucket);
+    let bucket_ms = time::duration_ms(found.bucket).max(1);
     let step = bucket_ms * (until - from).div_ceil(bucket_ms * WIDTH_MAX);
     let lines_of = |column| {
-        found.histogram.iter().filter(|bar| (bar.from_ms - from) / step == column).map(|bar| bar.lines).sum()
+        found
+            .histogram
+            .iter()
+            .filter(|bar| (time::timestamp_ms(bar.start_time) - from) / step == column)
+            .map(|bar| bar.lines)
+            .sum()
     };
     let columns: Vec<u64> = (0..(until - from).div_ceil(step)).map(lines_of).collect();
     let peak = columns.iter().copied().max()?.max(1);
@@ -98,11 +115,12 @@ mod tests {
     #[test]
     fn histogram_shows_small_counts_and_empty_buckets() {
         let bars = [(0, 800), (1, 400), (3, 1)].map(|(second, lines)| HistogramBar {
-            from_ms: second * 1000,
+            start_time: Some(time::timestamp(second * 1000)),
             lines,
             errors: 0,
         });
-        let found = FindReply { histogram: bars.into(), bucket_ms: 1000, ..FindReply::default() };
+        let found =
+            FindReply { histogram: bars.into(), bucket: Some(time::duration(1000)), ..FindReply::default() };
         assert!(histogram(&found).unwrap().contains(" █▄ ▁ "));
     }
 

@@ -2,7 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use berth_client::api::{ServiceInstanceView, ServiceLeaderView, ServiceUpdateView, ServiceView};
+use berth_client::api::{
+    RolloutState, ServiceInstanceState, ServiceInstanceView, ServiceLeaderView, ServiceStatus,
+    ServiceUpdateView, ServiceView,
+};
+use berth_client::time;
 use berth_spec::escape;
 
 use crate::output::labels::short_id;
@@ -20,10 +24,14 @@ pub(crate) fn list(services: &[ServiceView], now_ms: u64) -> String {
         table.row([
             service.name.clone(),
             service.tenant.clone(),
-            service.status.clone(),
+            service.status().to_string(),
             format!("{}/{}", service.ready, service.desired),
             service.version.to_string(),
-            service.update.iter().map(|update| units::relative(now_ms, update.started_ms)).collect(),
+            service
+                .update
+                .iter()
+                .map(|update| units::relative(now_ms, time::timestamp_ms(update.started_at)))
+                .collect(),
             ports(service),
         ]);
     }
@@ -37,10 +45,13 @@ pub(crate) fn show(service: &ServiceView, now_ms: u64) -> String {
         ("description", service.description.clone()),
         ("owner", service.owner.clone()),
         ("labels", labels.join(", ")),
-        ("status", format!("{}, {} of {} ready", service.status, service.ready, service.desired)),
+        ("status", format!("{}, {} of {} ready", service.status(), service.ready, service.desired)),
         ("leader", service.leader.iter().map(|view| leader(view, now_ms)).collect()),
         ("version", service.version.to_string()),
-        ("update", service.update.iter().filter(|latest| latest.state != "done").map(update).collect()),
+        (
+            "update",
+            service.update.iter().filter(|latest| latest.state() != RolloutState::Done).map(update).collect(),
+        ),
         ("next", next_step(service).unwrap_or_default()),
         ("scaling", service.scaling.clone()),
         ("ports", ports(service)),
@@ -60,8 +71,8 @@ pub(crate) fn show(service: &ServiceView, now_ms: u64) -> String {
         for instance in instances {
             table.row([
                 instance.name.clone(),
-                instance.state.clone(),
-                units::relative(now_ms, instance.since_ms),
+                instance.state().to_string(),
+                units::relative(now_ms, time::timestamp_ms(instance.since)),
                 instance.version.to_string(),
                 instance.restarts.to_string(),
                 instance.node.clone(),
@@ -83,7 +94,8 @@ pub(crate) fn summary(service: &ServiceView) -> String {
 
 /// Formats a line such as `acme/web: healthy, version 2, 3 of 3 ready`.
 pub(crate) fn status(service: &ServiceView) -> String {
-    let ServiceView { tenant, name, status, version, ready, desired, .. } = service;
+    let ServiceView { tenant, name, version, ready, desired, .. } = service;
+    let status = service.status();
     let leader = match service.leader.as_ref().map(|leader| leader.instance.as_str()) {
         None => String::new(),
         Some("") => ", no leader".to_owned(),
@@ -93,19 +105,20 @@ pub(crate) fn status(service: &ServiceView) -> String {
 }
 
 /// Formats a line such as `db-1 (lock service/db/leader, changed 5m ago)`.
-fn leader(ServiceLeaderView { lock, instance, since_ms, .. }: &ServiceLeaderView, now_ms: u64) -> String {
+fn leader(ServiceLeaderView { lock, instance, since, .. }: &ServiceLeaderView, now_ms: u64) -> String {
     let holder = if instance.is_empty() { "none" } else { instance.as_str() };
-    let changed = since_ms.map(|since| format!(", changed {}", units::relative(now_ms, since)));
+    let changed =
+        since.map(time::timestamp_ms).map(|since| format!(", changed {}", units::relative(now_ms, since)));
     format!("{holder} (lock {lock}{})", changed.unwrap_or_default())
 }
 
 pub(crate) fn update(update: &ServiceUpdateView) -> String {
-    let state = match update.state.as_str() {
-        "rolling" => "is in progress",
-        "canary" => "has healthy canaries",
-        "reverting" => "failed and is being reverted",
-        "reverted" => "failed and was reverted",
-        "paused" => "is paused",
+    let state = match update.state() {
+        RolloutState::Rolling => "is in progress",
+        RolloutState::Canary => "has healthy canaries",
+        RolloutState::Reverting => "failed and is being reverted",
+        RolloutState::Reverted => "failed and was reverted",
+        RolloutState::Paused => "is paused",
         _ => "has finished",
     };
     let reason = update.failure.as_ref().map(|failure| format!(": {}", failure.reason)).unwrap_or_default();
@@ -120,9 +133,11 @@ pub(crate) fn next_step(service: &ServiceView) -> Option<String> {
         .stable_version
         .map(|_| format!(", or undo it with `berth service rollback {name}`"))
         .unwrap_or_default();
-    match service.status.as_str() {
-        "canary" => Some(format!("continue the update with `berth service promote {name}`{rollback}")),
-        "paused" => {
+    match service.status() {
+        ServiceStatus::Canary => {
+            Some(format!("continue the update with `berth service promote {name}`{rollback}"))
+        }
+        ServiceStatus::Paused => {
             Some(format!("apply a fix, or resume the update with `berth service promote {name}`{rollback}"))
         }
         _ => None,
@@ -131,7 +146,8 @@ pub(crate) fn next_step(service: &ServiceView) -> Option<String> {
 
 /// Formats a line such as `web-0 (version 2): backoff on n1: failed(exit code 3)`.
 pub(crate) fn instance(instance: &ServiceInstanceView) -> String {
-    let ServiceInstanceView { name, version, state, node, .. } = instance;
+    let ServiceInstanceView { name, version, node, .. } = instance;
+    let state = instance.state();
     let after = |separator: &str, text: &str| {
         if text.is_empty() { String::new() } else { format!("{separator}{text}") }
     };
@@ -143,15 +159,15 @@ pub(crate) fn instance(instance: &ServiceInstanceView) -> String {
 }
 
 fn explanation(instance: &ServiceInstanceView) -> String {
-    let ServiceInstanceView { message, replaced, state, .. } = instance;
-    match state.as_str() {
-        "ready" if replaced.is_empty() => instance
+    let ServiceInstanceView { message, replaced, .. } = instance;
+    match instance.state() {
+        ServiceInstanceState::Ready if replaced.is_empty() => instance
             .last_failure
             .as_ref()
             .map(|last| format!("last exit: {}", last.reason))
             .unwrap_or_default(),
         _ if !message.is_empty() || replaced.is_empty() => message.clone(),
-        "draining" | "ended" => format!("stopped by {replaced}"),
+        ServiceInstanceState::Draining | ServiceInstanceState::Ended => format!("stopped by {replaced}"),
         _ if instance.leader => format!("awaiting replacement ({replaced}); the leader goes last"),
         _ => format!("awaiting replacement ({replaced})"),
     }
@@ -185,7 +201,7 @@ fn color(state: &str) -> &'static str {
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     /// The state and the message of each run in the previous view.
-    previous: Option<BTreeMap<String, (String, String)>>,
+    previous: Option<BTreeMap<String, (ServiceInstanceState, String)>>,
 }
 
 impl Progress {
@@ -194,10 +210,14 @@ impl Progress {
         let mut current = BTreeMap::new();
         let mut lines = Vec::new();
         for view in &service.instances {
-            let now = (view.state.clone(), view.message.clone());
-            if self.previous.as_ref().map_or(view.state != "ready" || !view.message.is_empty(), |previous| {
-                previous.get(&view.run) != Some(&now)
-            }) {
+            let now = (view.state(), view.message.clone());
+            if self
+                .previous
+                .as_ref()
+                .map_or(view.state() != ServiceInstanceState::Ready || !view.message.is_empty(), |previous| {
+                    previous.get(&view.run) != Some(&now)
+                })
+            {
                 lines.push(escape(&instance(view)));
             }
             current.insert(view.run.clone(), now);

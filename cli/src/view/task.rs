@@ -1,6 +1,7 @@
 //! Renders tasks and their attempts.
 
-use berth_client::api::{AttemptView, TaskState, TaskView};
+use berth_client::api::{AttemptView, ContainerRuntime, PreemptionCause, TaskState, TaskView};
+use berth_client::time;
 use berth_spec::escape;
 use serde_json::{Value, json};
 
@@ -90,8 +91,8 @@ fn oom_hint(task: &TaskView) -> String {
 fn node_with_details(attempt: &AttemptView) -> String {
     let mut details: Vec<String> =
         attempt.ports.iter().map(|(name, port)| format!("{name} {port}")).collect();
-    if !attempt.runtime.is_empty() {
-        details.insert(0, attempt.runtime.clone());
+    if attempt.runtime() != ContainerRuntime::Unspecified {
+        details.insert(0, attempt.runtime().to_string());
     }
     if details.is_empty() {
         attempt.node.clone()
@@ -101,21 +102,28 @@ fn node_with_details(attempt: &AttemptView) -> String {
 }
 
 /// The state of a task or, if it has finished, its result.
-fn task_state(task: &TaskView) -> &'static str {
-    match task.state() {
-        TaskState::Ended => match task.reason.as_ref().map_or("unknown", labels::reason_kind) {
-            word @ ("succeeded" | "cancelled" | "skipped" | "unknown") => word,
-            "upstream_failed" => "not run",
-            _ => "failed",
-        },
-        state => labels::task_state(state),
+fn task_state(task: &TaskView) -> String {
+    if task.state() != TaskState::Ended {
+        return task.state().to_string();
     }
+
+    let result = match task.reason.as_ref().map_or("unknown", labels::reason_kind) {
+        word @ ("succeeded" | "cancelled" | "skipped" | "unknown") => word,
+        "upstream_failed" => "not run",
+        _ => "failed",
+    };
+    result.to_owned()
 }
 
 /// Formats an attempt's duration, measured from placement so that it includes pulling the image and starting
 /// the container. Docker often reports a run time of zero for short commands.
 fn attempt_duration(attempt: &AttemptView, now_ms: u64) -> String {
-    units::duration(attempt.ended_ms.unwrap_or(now_ms).saturating_sub(attempt.placed_ms))
+    units::duration(
+        attempt
+            .ended_at
+            .map_or(now_ms, time::timestamp_ms)
+            .saturating_sub(time::timestamp_ms(attempt.placed_at)),
+    )
 }
 
 pub(crate) fn tasks(tasks: &[TaskView], now_ms: u64) -> String {
@@ -135,7 +143,7 @@ pub(crate) fn tasks(tasks: &[TaskView], now_ms: u64) -> String {
         };
         table.row([
             labels::task(&task.name, task.index, &task.value, task.array),
-            task_state(task).to_owned(),
+            task_state(task),
             attempt.map_or_else(|| "-".to_owned(), |a| a.number.to_string()),
             attempt.map_or_else(|| "-".to_owned(), node_with_details),
             took,
@@ -149,8 +157,8 @@ pub(crate) fn tasks(tasks: &[TaskView], now_ms: u64) -> String {
                 earlier.number.to_string(),
                 node_with_details(earlier),
                 attempt_duration(earlier, now_ms),
-                match earlier.preemption.as_str() {
-                    "" => labels::reason(earlier.reason.as_ref()),
+                match earlier.preemption() {
+                    PreemptionCause::Unspecified => labels::reason(earlier.reason.as_ref()),
                     cause => format!("preempted({cause})"),
                 },
             ]);

@@ -1,6 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::api::{TenantUsageReply, TenantView};
+use berth_client::time;
 use berth_types::resources::NamedResources;
 
 use crate::output::table::{Table, key_values};
@@ -26,7 +27,7 @@ pub(crate) fn list(tenants: &[TenantView]) -> String {
         let is_paused = tenant.policy.as_ref().is_some_and(|policy| policy.max_running == Some(0));
         table.row([
             "  ".repeat(path.len() - 1) + &tenant.name + if is_paused { " (paused)" } else { "" },
-            berth_spec::milli(tenant.weight_milli),
+            tenant.weight.to_string(),
             tenant.jobs.to_string(),
             tenant.active_runs.to_string(),
             tenant.queued.to_string(),
@@ -62,7 +63,7 @@ pub(crate) fn show(tenant: &TenantView) -> String {
     let text = key_values([
         ("tenant", tenant.name.clone()),
         ("parent", tenant.parent.clone()),
-        ("weight", berth_spec::milli(tenant.weight_milli)),
+        ("weight", tenant.weight.to_string()),
         ("jobs", tenant.jobs.to_string()),
         ("active runs", tenant.active_runs.to_string()),
         ("running", with_limit(tenant.running, policy.max_running)),
@@ -97,7 +98,7 @@ fn shares(tenant: &TenantView) -> String {
     let mut table = Table::new(["ON THE SERVERS", "HELD", "SHARE"]).right([1, 2]);
     for share in &tenant.shares {
         let amount = |amount: u64| if share.is_bytes { units::bytes(amount) } else { amount.to_string() };
-        table.row([share.resource.clone(), amount(share.held), amount(share.limit)]);
+        table.row([share.resource().to_string(), amount(share.held), amount(share.limit)]);
     }
     format!("\n{}", table.render())
 }
@@ -120,8 +121,8 @@ pub(crate) fn usage(usage: &TenantUsageReply) -> String {
             units::limits(&tenant.guarantee),
             units::amounts(&tenant.used_hours),
             units::amounts(&tenant.borrowed_hours),
-            duration(tenant.owed_ms),
-            duration(tenant.longest_owed_ms),
+            duration(time::duration_ms(tenant.owed)),
+            duration(time::duration_ms(tenant.longest_owed)),
             tenant.preempted.to_string(),
         ]);
     }
@@ -130,7 +131,7 @@ pub(crate) fn usage(usage: &TenantUsageReply) -> String {
             guarantee\nparent tenants include their children; usage is in resource-hours (memory 1Gi \
             means 1Gi for one hour)\n",
         table.render(),
-        units::timestamp(usage.since_ms)
+        units::timestamp(time::timestamp_ms(usage.since))
     )
 }
 
@@ -154,7 +155,7 @@ mod tests {
     fn shows_usage_and_limits() {
         let tenant = TenantView {
             name: "acme".into(),
-            weight_milli: 2000,
+            weight: 2.0,
             limit: [("cpu".to_owned(), 4000)].into(),
             used: [("cpu".to_owned(), 500), ("memory".to_owned(), 256 << 20)].into(),
             placements: 1234,

@@ -1,6 +1,7 @@
 //! Renders the resource usage of running tasks.
 
 use berth_client::api::{TaskUsage, UsageReply};
+use berth_client::time;
 use serde_json::{Value, json};
 
 use crate::json;
@@ -40,13 +41,13 @@ pub(crate) fn running(tasks: &[TaskUsage], rows: usize) -> String {
     let mut table = table(["RUNNING", "NODE", "FOR"]);
     for task in tasks.iter().take(rows) {
         let Some(used) = &task.usage else { continue };
-        let ran = used.time_ms.saturating_sub(task.started_ms);
+        let ran = time::timestamp_ms(used.time).saturating_sub(time::timestamp_ms(task.started_at));
         let names = [
             labels::task(&task.task, task.index, &task.value, task.array),
             task.node.clone(),
             units::duration(ran),
         ];
-        table.row(cells(names, task, Some(used.cpu_ms * 1000 / ran.max(1))));
+        table.row(cells(names, task, Some(time::duration_ms(used.cpu) * 1000 / ran.max(1))));
     }
     table.render()
 }
@@ -65,7 +66,7 @@ fn cells<const N: usize>(
     let values = [
         rate.map(cores),
         Some(cores(task.cpu_milli)),
-        used.map(|used| used.throttled_ms).filter(|ms| *ms > 0).map(units::duration),
+        used.map(|used| time::duration_ms(used.throttled)).filter(|ms| *ms > 0).map(units::duration),
         used.map(|used| units::bytes(used.memory_bytes)),
         task.memory_max_bytes.map(units::bytes),
         used.map(|used| used.processes.to_string()),

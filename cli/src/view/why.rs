@@ -1,6 +1,7 @@
 //! Renders wait reasons, the queue and run plans.
 
 use berth_client::api::{PlanReply, QueuedStep, WaitingStep, WhyReply};
+use berth_client::time;
 use berth_spec::escape;
 use berth_types::name::pluralize;
 
@@ -39,7 +40,7 @@ pub(crate) fn queue(steps: &[QueuedStep], now_ms: u64) -> String {
             step.task.clone(),
             step.ready.to_string(),
             step.priority.to_string(),
-            units::duration(now_ms.saturating_sub(step.created_ms)),
+            units::duration(now_ms.saturating_sub(time::timestamp_ms(step.created_at))),
             labels::wait(step.wait.as_ref(), now_ms),
         ]);
     }
@@ -116,8 +117,16 @@ fn preemptions(why: &WhyReply, is_plan: bool) -> Option<String> {
             } else {
                 describe_run(&preemption.for_tenant, &preemption.for_run)
             },
-            preemption.cause.clone(),
-            if is_plan { "immediately".to_owned() } else { units::timestamp(preemption.at_ms) },
+            if preemption.guarantor.is_empty() {
+                preemption.cause().to_string()
+            } else {
+                format!("{} (guarantee of {})", preemption.cause(), preemption.guarantor)
+            },
+            if is_plan {
+                "immediately".to_owned()
+            } else {
+                units::timestamp(time::timestamp_ms(preemption.time))
+            },
         ]);
     }
     (why.preempted > 0).then(|| table.render() + &more(why.preempted.saturating_sub(ROWS_MAX as u64)))

@@ -30,7 +30,7 @@ tasks:
 async fn main() -> Result<ExitCode> {
     let client = berth_examples::client_from_environment()?;
     let tenant = std::env::args().nth(1).unwrap_or_else(|| "default".to_owned());
-    let spec = berth_client::parse_spec("sdk-hello", &SPEC.replace("TENANT", &tenant))?;
+    let spec = client.parse_spec("sdk-hello", &SPEC.replace("TENANT", &tenant)).await?;
 
     // After a failover, the client retries the request with this idempotency key. A program that persists the
     // key can also retry after its own restart without starting a second run.
@@ -41,7 +41,7 @@ async fn main() -> Result<ExitCode> {
     writeln!(out, "run {run} of version {}", submitted.version)?;
 
     let result = client.wait(&run).await?;
-    writeln!(out, "{}: {} of {} tasks", result.reason, result.run.tasks_succeeded, result.run.tasks)?;
+    writeln!(out, "{}: {} of {} tasks", result.run.status(), result.run.tasks_succeeded, result.run.tasks)?;
 
     for step in &result.run.steps {
         for index in 0..step.size.unwrap_or(0) {

@@ -72,7 +72,7 @@ fn print_event(event: &RunEvent) -> Result<()> {
 fn log_to_follow(event: &RunEvent) -> Option<LogQuery> {
     let Some(Now::Task(task)) = &event.now else { return None };
     let is_attempt_event = matches!(event.kind(), Kind::AttemptStarted | Kind::AttemptEnded);
-    let attempt = task.attempts.last().filter(|attempt| is_attempt_event && attempt.started_ms.is_some())?;
+    let attempt = task.attempts.last().filter(|attempt| is_attempt_event && attempt.started_at.is_some())?;
     Some(LogQuery {
         index: task.index,
         attempt: Some(attempt.number),

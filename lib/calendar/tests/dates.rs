@@ -78,8 +78,9 @@ fn business_days_match_numpy_from_any_starting_point() {
 fn rejects_invalid_calendars() {
     let days = jiff::civil::date(2027, 1, 1).series(jiff::Span::new().days(1));
     let closed: Vec<String> = days.take(200).map(|day| day.to_string()).collect();
-    assert!(BusinessCalendar::parse(&[], &closed[..100]).is_ok());
-    for holidays in [closed, list("2027-02-29"), list("20270101")] {
+    assert!(BusinessCalendar::parse(&[], &closed[..100]).unwrap().check().is_ok());
+    assert!(BusinessCalendar::parse(&[], &closed).unwrap().check().is_err());
+    for holidays in [list("2027-02-29"), list("20270101")] {
         assert!(BusinessCalendar::parse(&[], &holidays).is_err(), "{holidays:?}");
     }
     assert!(BusinessCalendar::parse(&list("mo"), &[]).is_err());

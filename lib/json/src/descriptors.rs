@@ -2,7 +2,8 @@
 
 use std::sync::LazyLock;
 
-use prost::Name;
+use berth_proto::spelling;
+use prost::{Message, Name};
 use prost_reflect::{DescriptorPool, DynamicMessage, EnumDescriptor, FileDescriptor, MessageDescriptor};
 
 /// All of Berth's messages and services, with their comments and options.
@@ -22,6 +23,10 @@ pub(crate) fn to_dynamic<M: Name>(message: &M) -> DynamicMessage {
         .expect("a generated message matches its descriptor")
 }
 
+pub(crate) fn from_dynamic<M: Message + Default>(message: &DynamicMessage) -> M {
+    message.transcode_to().expect("the message was decoded with this type's descriptor")
+}
+
 /// Returns an enum's JSON names and numbers, such as `failed` for `RUN_STATUS_FAILED`. The unspecified value
 /// is left out.
 pub fn enum_values(enumeration: &EnumDescriptor) -> Vec<(String, i32)> {
@@ -33,7 +38,7 @@ pub fn enum_values(enumeration: &EnumDescriptor) -> Vec<(String, i32)> {
 pub(crate) fn enum_name(enumeration: &EnumDescriptor, number: i32) -> Option<String> {
     let unspecified = enumeration.default_value();
     let value = enumeration.get_value(number).filter(|value| *value != unspecified)?;
-    Some(value.name().trim_start_matches(unspecified.name().trim_end_matches("UNSPECIFIED")).to_lowercase())
+    Some(spelling::of(value.name(), unspecified.name()))
 }
 
 /// Returns the leading comment of the element at `path` in a `.proto` file, as a single line.
@@ -42,4 +47,18 @@ pub fn comment(file: &FileDescriptor, path: &[i32]) -> String {
     let text =
         locations.find(|location| location.path == path).map_or("", |location| location.leading_comments());
     text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the [`comment`] of a method, field or enum value, after a notice if its `options` mark it as
+/// unstable. See `stability.proto`.
+pub fn description(file: &FileDescriptor, path: &[i32], options: &DynamicMessage) -> String {
+    let text = comment(file, path);
+    let is_unstable = options.extensions().any(|(option, value)| {
+        option.full_name().starts_with("berth.v1.unstable_") && value.as_bool() == Some(true)
+    });
+    if !is_unstable {
+        return text;
+    }
+
+    format!("**Unstable.** {text}").trim_end().to_owned()
 }

@@ -6,12 +6,24 @@ use std::sync::LazyLock;
 use berth_proto::v1::JsonOptions;
 use prost_reflect::{ExtensionDescriptor, FieldDescriptor, MessageDescriptor};
 
-use crate::DESCRIPTORS;
+use crate::{DESCRIPTORS, TimeType};
+
+/// Returns a field's key in JSON requests and responses.
+pub fn key(field: &FieldDescriptor) -> String {
+    Property::new(field.clone()).key
+}
+
+/// Returns the unit of a time field's JSON value, in milliseconds.
+pub fn unit_ms(field: &FieldDescriptor) -> u64 {
+    Property::new(field.clone()).unit_ms()
+}
 
 /// A field that appears in JSON.
 #[derive(Debug)]
 pub(crate) struct Property {
     pub(crate) field: FieldDescriptor,
+    pub(crate) time: Option<TimeType>,
+    key: String,
     options: JsonOptions,
 }
 
@@ -26,15 +38,14 @@ impl Layout {
     pub(crate) fn of(message: &MessageDescriptor) -> &'static Layout {
         // Cached, because reading a field's options decodes them.
         static LAYOUTS: LazyLock<HashMap<String, Layout>> = LazyLock::new(|| {
-            let option = DESCRIPTORS.get_extension_by_name("berth.v1.json").expect("defined in json.proto");
             let messages = DESCRIPTORS.all_messages();
-            messages.map(|message| (message.full_name().to_owned(), Layout::new(&message, &option))).collect()
+            messages.map(|message| (message.full_name().to_owned(), Layout::new(&message))).collect()
         });
         &LAYOUTS[message.full_name()]
     }
 
-    fn new(message: &MessageDescriptor, option: &ExtensionDescriptor) -> Layout {
-        let properties = message.fields().map(|field| Property::new(field, option));
+    fn new(message: &MessageDescriptor) -> Layout {
+        let properties = message.fields().map(Property::new);
         match <[Property; 1]>::try_from(properties.filter(Property::is_visible).collect::<Vec<_>>()) {
             Ok([only]) if only.is_flattened() => Layout::Transparent(only),
             Ok(only) => Layout::Object(only.into()),
@@ -44,10 +55,24 @@ impl Layout {
 }
 
 impl Property {
-    fn new(field: FieldDescriptor, option: &ExtensionDescriptor) -> Property {
+    fn new(field: FieldDescriptor) -> Property {
+        static OPTION: LazyLock<ExtensionDescriptor> = LazyLock::new(|| {
+            DESCRIPTORS.get_extension_by_name("berth.v1.json").expect("defined in json.proto")
+        });
         let options =
-            field.options().get_extension(option).as_message().and_then(|set| set.transcode_to().ok());
-        Property { field, options: options.expect("the option has the type JsonOptions") }
+            field.options().get_extension(&OPTION).as_message().and_then(|set| set.transcode_to().ok());
+        let options: JsonOptions = options.expect("the option has the type JsonOptions");
+
+        let time = TimeType::of(&field);
+        let name = field.name();
+        let key = if !options.name.is_empty() {
+            options.name.clone()
+        } else if time.is_some() {
+            format!("{}_ms", name.strip_suffix("_at").unwrap_or(name))
+        } else {
+            name.to_owned()
+        };
+        Property { field, time, key, options }
     }
 
     /// Log positions are hidden because they change with every write, which would make equal responses differ.
@@ -58,7 +83,11 @@ impl Property {
     }
 
     pub(crate) fn key(&self) -> &str {
-        if self.options.name.is_empty() { self.field.name() } else { &self.options.name }
+        &self.key
+    }
+
+    pub(crate) fn unit_ms(&self) -> u64 {
+        if self.options.in_seconds { 1_000 } else { 1 }
     }
 
     pub(crate) fn is_flattened(&self) -> bool {
@@ -72,7 +101,15 @@ impl Property {
 
     /// Returns true if the value is null while the field is unset.
     pub(crate) fn is_nullable(&self) -> bool {
-        self.options.null_if_empty
-            || (self.field.supports_presence() && !self.is_flattened() && !self.is_variant())
+        if self.options.null_if_empty {
+            return true;
+        }
+
+        // A time is a message in protobuf, but follows the rule for integers in JSON.
+        if self.time.is_some() {
+            return self.field.field_descriptor_proto().proto3_optional();
+        }
+
+        self.field.supports_presence() && !self.is_flattened() && !self.is_variant()
     }
 }

@@ -14,11 +14,16 @@
 //! ```
 
 mod descriptors;
+mod error;
 mod layout;
 mod render;
 mod schema;
 mod summary;
+mod time;
 
-pub use crate::descriptors::{DESCRIPTORS, comment, enum_values};
+pub use crate::descriptors::{DESCRIPTORS, comment, description, enum_values};
+pub use crate::error::error_code;
+pub use crate::layout::{key, unit_ms};
 pub use crate::render::{render, render_all, render_dynamic};
 pub use crate::schema::Schemas;
+pub use crate::time::TimeType;

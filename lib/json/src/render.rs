@@ -52,11 +52,11 @@ fn render_property(message: &DynamicMessage, property: &Property) -> Json {
         Kind::Message(entry) if property.field.is_map() => entry.map_entry_value_field().kind(),
         kind => kind,
     };
-    render_value(&message.get_field(&property.field), &kind)
+    render_value(&message.get_field(&property.field), &kind, property)
 }
 
 /// For a list or a map, `kind` is the type of its elements.
-fn render_value(value: &Value, kind: &Kind) -> Json {
+fn render_value(value: &Value, kind: &Kind, property: &Property) -> Json {
     match value {
         Value::Bool(value) => (*value).into(),
         Value::I32(value) => (*value).into(),
@@ -64,26 +64,40 @@ fn render_value(value: &Value, kind: &Kind) -> Json {
         Value::U32(value) => (*value).into(),
         Value::U64(value) => (*value).into(),
         Value::F32(value) => (*value).into(),
-        Value::F64(value) => (*value).into(),
+        Value::F64(value) => render_double(*value),
         Value::String(text) => text.as_str().into(),
         Value::Bytes(bytes) => bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into(),
         Value::EnumNumber(number) => {
             let name = kind.as_enum().and_then(|enumeration| enum_name(enumeration, *number));
             name.map_or_else(|| UNKNOWN.into(), Json::String)
         }
-        Value::Message(message) => render_dynamic(message),
-        Value::List(items) => items.iter().map(|item| render_value(item, kind)).collect(),
+        Value::Message(message) => match property.time {
+            Some(time) => (time.milliseconds(message) / property.unit_ms()).into(),
+            None => render_dynamic(message),
+        },
+        Value::List(items) => items.iter().map(|item| render_value(item, kind, property)).collect(),
         Value::Map(entries) => {
             let mut entries: Vec<_> = entries.iter().collect();
             entries.sort_by_key(|(key, _)| *key);
-            entries.into_iter().map(|(key, value)| (render_key(key), render_value(value, kind))).collect()
+            entries
+                .into_iter()
+                .map(|(key, value)| (render_key(key, property), render_value(value, kind, property)))
+                .collect()
         }
     }
 }
 
-fn render_key(key: &MapKey) -> String {
+/// Renders a whole number without a fraction: `2` instead of `2.0`.
+fn render_double(value: f64) -> Json {
+    match value.to_string().parse::<i64>() {
+        Ok(whole) => whole.into(),
+        Err(_) => value.into(),
+    }
+}
+
+fn render_key(key: &MapKey, property: &Property) -> String {
     match key {
         MapKey::String(text) => text.clone(),
-        scalar => render_value(&scalar.clone().into(), &Kind::String).to_string(),
+        scalar => render_value(&scalar.clone().into(), &Kind::String, property).to_string(),
     }
 }

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use serde_json::{Map, Value, json};
 
-use crate::descriptors::{UNKNOWN, comment, enum_values};
+use crate::descriptors::{UNKNOWN, comment, description, enum_values};
 use crate::layout::{Layout, Property};
 use crate::summary::{self, Summary};
+use crate::time::TimeType;
 
 /// Collects the named schemas of an OpenAPI document.
 #[derive(Debug, Default)]
@@ -24,7 +25,8 @@ impl Schemas {
             Layout::Object(properties) => properties,
             Layout::Transparent(property) => return self.describe_field(&property.field),
         };
-        let name = message.full_name().trim_start_matches("berth.v1.");
+        let name =
+            message.full_name().trim_start_matches("berth.v1.").trim_start_matches("berth.internal.v1.");
         if !self.components.contains_key(name) {
             // Insert a placeholder first, because messages can be recursive.
             self.components.insert(name.to_owned(), Value::Null);
@@ -49,7 +51,7 @@ impl Schemas {
             let schema = if property.is_nullable() { nullable(schema) } else { schema };
             schemas.insert(
                 property.key().to_owned(),
-                documented(schema, comment(&field.parent_file(), field.path())),
+                documented(schema, description(&field.parent_file(), field.path(), &field.options())),
             );
             required.extend((!property.is_variant()).then(|| property.key()));
         }
@@ -62,7 +64,7 @@ impl Schemas {
                 let values = self.describe_field(&entry.map_entry_value_field());
                 json!({ "type": "object", "additionalProperties": values })
             }
-            Kind::Message(message) => self.describe(&message),
+            Kind::Message(message) if TimeType::of(field).is_none() => self.describe(&message),
             Kind::Enum(enumeration) => {
                 let names = enum_values(&enumeration).into_iter().map(|(name, _)| name);
                 json!({ "type": "string", "enum": names.chain([UNKNOWN.to_owned()]).collect::<Value>() })

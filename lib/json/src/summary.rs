@@ -4,13 +4,12 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use berth_proto::convert::job_spec;
+use berth_proto::internal::{ResultSummary, SpecSummary, spec_summary};
 use berth_proto::labels;
-use berth_proto::v1::{EndReason, JobSpec, ResultSummary, SpecSummary, end_reason, spec_summary};
-use berth_proto::v1::{TaskSpec, task_spec};
-use prost::Name;
+use berth_proto::v1::{EndReason, JobSpec, TaskRole, TaskSpec, TriggerRule, end_reason, task_spec};
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 
-use crate::descriptors::{descriptor_of, to_dynamic};
+use crate::descriptors::{descriptor_of, from_dynamic, to_dynamic};
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Summary {
@@ -42,10 +41,6 @@ impl Summary {
             Summary::Spec => to_dynamic(&summarize_spec(from_dynamic(message))),
         }
     }
-}
-
-fn from_dynamic<M: Name + Default>(message: &DynamicMessage) -> M {
-    message.transcode_to().expect("the message was decoded with this type's descriptor")
 }
 
 fn summarize_result(reason: &EndReason) -> ResultSummary {
@@ -110,7 +105,7 @@ fn kind_of(program: &task_spec::Program) -> &'static str {
         Program::Approval(_) => "approval",
         Program::Job(_) => "job",
         Program::Python(_) => "python",
-        Program::DelayMs(_) => "delay",
+        Program::Delay(_) => "delay",
         Program::WaitForRun(_) => "wait_for_run",
         Program::GroupEntry(_) | Program::GroupExit(_) => "group",
     }
@@ -118,14 +113,14 @@ fn kind_of(program: &task_spec::Program) -> &'static str {
 
 fn summarize_task(spec: &JobSpec, task: &TaskSpec) -> spec_summary::Task {
     use task_spec::Count;
-    let unless = |text: &str, default: &str| if text == default { String::new() } else { text.to_owned() };
+    let unless = |value: i32, default: i32| if value == default { 0 } else { value };
     spec_summary::Task {
         name: task.name.clone(),
         after: upstream_tasks(spec, task).into_iter().map(|at| spec.tasks[at].name.clone()).collect(),
         kind: task.program.as_ref().map_or("unknown", kind_of).to_owned(),
         condition: labels::condition(&task.condition).to_owned(),
-        trigger_rule: unless(&task.trigger_rule, "all_success"),
-        handler: unless(&task.role, "tasks"),
+        trigger_rule: unless(task.trigger_rule, TriggerRule::AllSuccess.into()),
+        handler: unless(task.role, TaskRole::Tasks.into()),
         array: !matches!(task.count, None | Some(Count::Single(_))),
         size: match &task.count {
             Some(Count::Fixed(size)) => Some(*size),

@@ -4,12 +4,15 @@ use std::collections::BTreeSet;
 use std::{env, fs};
 
 use berth_json::{DESCRIPTORS, Schemas, render, render_dynamic};
+use berth_proto::time;
 use berth_proto::v1::{self, end_reason, pattern};
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 use serde_json::{Value, json};
 
+const PACKAGES: [&str; 2] = ["berth.v1", "berth.internal.v1"];
+
 fn replies() -> Vec<MessageDescriptor> {
-    let services = DESCRIPTORS.services().filter(|service| service.package_name() == "berth.v1");
+    let services = DESCRIPTORS.services().filter(|service| PACKAGES.contains(&service.package_name()));
     services.flat_map(|service| service.methods().map(|method| method.output()).collect::<Vec<_>>()).collect()
 }
 
@@ -28,8 +31,8 @@ fn renders_a_task() {
     let attempt = v1::AttemptView {
         state: v1::AttemptState::Ended.into(),
         reason: Some(exit),
-        placed_ms: u64::MAX,
-        cpu_ms: Some(0),
+        placed_at: Some(time::timestamp(1_234)),
+        cpu: Some(time::duration(0)),
         ports: [("http".to_owned(), 8080)].into(),
         ..Default::default()
     };
@@ -45,7 +48,7 @@ fn renders_a_task() {
         "disconnection": null, "approval": null, "child_run": null, "value": null, "memory_max_bytes": null, "outputs": { "parts": ["a"] },
         "large_outputs": {}, "output_files": [], "delay_ms": null,
         "attempts": [{
-            "number": 0, "node": "", "state": "ended", "placed_ms": u64::MAX, "started_ms": null, "ended_ms": null,
+            "number": 0, "node": "", "state": "ended", "placed_ms": 1_234, "started_ms": null, "ended_ms": null,
             "memory_peak_bytes": null, "cpu_ms": 0, "preemption": null, "image_digest": null, "runtime": null, "ports": { "http": 8080 }, "progress": null,
             "reason": { "kind": "failed", "text": "failed(exit code 3)", "exit_code": 3, "signal": null },
         }],
@@ -68,8 +71,33 @@ fn replies_are_unwrapped_and_have_no_log_position() {
 
 #[test]
 fn oneof_has_only_the_variant_that_is_set() {
-    let pattern = v1::Pattern { pattern: Some(pattern::Pattern::EveryMs(0)) };
+    let pattern = v1::Pattern { pattern: Some(pattern::Pattern::Every(time::duration(0))) };
     assert_eq!(render(&pattern), json!({ "every_ms": 0 }));
+}
+
+#[test]
+fn times_are_integers_in_the_unit_of_their_key() {
+    let status = render(&v1::StatusReply { stop_after: Some(time::duration(90_000)), ..Default::default() });
+    assert_eq!(status["stop_after_s"], 90);
+    assert_eq!(status["uptime_ms"], 0);
+    assert_eq!(status.get("maintenance_until_ms"), Some(&Value::Null));
+
+    let job = v1::JobView { next_times: vec![time::timestamp(1_500)], ..Default::default() };
+    assert_eq!(render(&job)["next_ms"], json!([1_500]));
+}
+
+#[test]
+fn whole_doubles_have_no_fraction() {
+    for (weight, text) in [(2.0, "2"), (0.125, "0.125")] {
+        let tenant = render(&v1::TenantView { weight, ..Default::default() });
+        assert_eq!(tenant["weight"].to_string(), text);
+    }
+}
+
+#[test]
+fn enums_have_their_readable_spelling() {
+    let pool = v1::PoolSpec { policy: v1::PoolPolicy::BinPack.into(), ..Default::default() };
+    assert_eq!(render(&pool)["policy"], "bin-pack");
 }
 
 #[test]
@@ -82,8 +110,9 @@ fn bytes_are_hex() {
 #[test]
 fn empty_messages_have_exactly_the_required_keys() {
     for (name, schema) in components().as_object().unwrap() {
-        let message =
-            DynamicMessage::new(DESCRIPTORS.get_message_by_name(&format!("berth.v1.{name}")).unwrap());
+        let descriptor =
+            PACKAGES.iter().find_map(|package| DESCRIPTORS.get_message_by_name(&format!("{package}.{name}")));
+        let message = DynamicMessage::new(descriptor.unwrap());
         let json = render_dynamic(&message);
         let mut rendered: Vec<_> = json.as_object().unwrap().keys().map(String::as_str).collect();
         let mut required: Vec<_> =

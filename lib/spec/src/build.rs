@@ -121,17 +121,13 @@ fn schedule(
     needs_every_date: bool,
 ) -> Option<Schedule> {
     let catch_up = fields.catch_up.valid()?;
-    // By default, jobs with time windows or `depends_on_past` catch up on every missed date, because later runs
-    // may depend on any of them.
-    let catch_up = if needs_every_date && catch_up.is_default() {
-        CatchUp { missed: Missed::All, ..catch_up.value.0 }
+    let catch_up = if catch_up.is_default() {
+        CatchUp { missed: Missed::default_for(needs_every_date), ..catch_up.value.0 }
     } else {
         catch_up.value.0
     };
     let when = fields.to_partial().when;
-    // Runs that are caught up, or that have moved to the same business day, are due together.
-    let default =
-        if catch_up.missed == Missed::All || when.moves_times() { Overlap::BufferAll } else { Overlap::Skip };
+    let default = Overlap::default_for(catch_up.missed, &when);
     Some(Schedule {
         when,
         overlap: match concurrency {

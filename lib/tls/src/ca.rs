@@ -1,8 +1,8 @@
 //! The cluster CA, which issues the X.509 certificates of servers and nodes.
 
 use std::fmt;
-use std::str::FromStr;
 
+use berth_api::tls::Fingerprint;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm,
@@ -10,39 +10,6 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 
 use crate::certificate::CertificateRequest;
-
-/// Identifies a CA: the first 16 bytes of the BLAKE3 hash of its certificate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Fingerprint(pub u128);
-
-impl Fingerprint {
-    pub(crate) fn of(certificate: &[u8]) -> Fingerprint {
-        let hash = blake3::hash(certificate);
-        let (first, _) = hash.as_bytes().split_at(16);
-        Fingerprint(u128::from_be_bytes(first.try_into().expect("16 bytes")))
-    }
-}
-
-impl fmt::Display for Fingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
-    }
-}
-
-/// The error returned when parsing an invalid fingerprint.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("invalid fingerprint: expected 32 hexadecimal digits")]
-pub struct ParseFingerprintError;
-
-impl FromStr for Fingerprint {
-    type Err = ParseFingerprintError;
-
-    fn from_str(text: &str) -> Result<Fingerprint, ParseFingerprintError> {
-        let is_valid = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let number = is_valid.then(|| u128::from_str_radix(text, 16).ok()).flatten();
-        number.map(Fingerprint).ok_or(ParseFingerprintError)
-    }
-}
 
 /// A CA's signing key and certificate. Every server has a copy.
 pub struct CertificateAuthority {
@@ -105,7 +72,11 @@ impl CertificateAuthority {
         self.issue(ca_params(next.generation), next.key.public_key_raw())
     }
 
-    fn issue(&self, mut params: CertificateParams, public_key: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
+    pub(crate) fn issue(
+        &self,
+        mut params: CertificateParams,
+        public_key: &[u8],
+    ) -> Result<Vec<u8>, rcgen::Error> {
         params.use_authority_key_identifier_extension = true;
         let issuer = Issuer::new(ca_params(self.generation), &self.key);
         Ok(params.signed_by(&PublicKey(public_key), &issuer)?.der().to_vec())

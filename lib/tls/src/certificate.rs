@@ -5,15 +5,11 @@ use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use berth_api::tls::{Fingerprint, SERVER_NAME};
 use rcgen::{CertificateParams, DistinguishedName, ExtendedKeyUsagePurpose, KeyUsagePurpose, SanType};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::ca::Fingerprint;
-
-/// The DNS name in every server certificate. Clients verify this name regardless of the address that they
-/// dial.
-pub(crate) const SERVER_NAME: &str = "server.berth.internal";
 const NODE_PREFIX: &str = "berth:node/";
 const SERVER_PREFIX: &str = "berth:server/";
 /// Repeats the expiry in Unix seconds, because `webpki` does not expose `notAfter`.
@@ -116,6 +112,10 @@ impl Certificate {
     /// Returns the expiry in seconds since the Unix epoch.
     pub fn expiry_seconds(&self) -> u64 {
         unix_seconds(self.expires)
+    }
+
+    pub(crate) fn not_before(&self) -> SystemTime {
+        self.expires - VALIDITY - BACKDATE
     }
 
     pub fn is_expired(&self, now: SystemTime) -> bool {

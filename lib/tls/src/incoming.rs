@@ -8,8 +8,10 @@ use std::task::{Context, Poll};
 use std::time::SystemTime;
 use std::{fmt, io};
 
+use berth_api::tls::Stream;
 use berth_listener::{Connection, Guarded, Limiter};
 use futures_util::{Stream as Many, stream};
+use rustls::server::ResolvesServerCert;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -17,9 +19,9 @@ use tokio_rustls::TlsAcceptor;
 use tonic::transport::server::Connected;
 
 use crate::certificate::{Certificate, Identity};
-use crate::connect::Stream;
 use crate::keys::Credentials;
-use crate::trust;
+use crate::names::{NameResolver, ServerNames};
+use crate::trust::{self, CertResolver};
 
 /// The first byte of every TLS handshake. A plaintext HTTP/2 connection never starts with it.
 const TLS_HANDSHAKE_BYTE: u8 = 0x16;
@@ -28,7 +30,7 @@ const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 #[derive(Debug, Clone)]
 pub enum AcceptPolicy {
     /// Any peer. The connection stays unauthenticated until the server has authenticated one of its requests.
-    Everyone,
+    Everyone(ServerNames),
     /// Peers with a server certificate, and plaintext peers while `plain` is true.
     Servers { plain: Arc<AtomicBool> },
 }
@@ -36,7 +38,7 @@ pub enum AcceptPolicy {
 impl AcceptPolicy {
     pub(crate) fn allows(&self, peer: &PeerInfo) -> bool {
         match self {
-            AcceptPolicy::Everyone => true,
+            AcceptPolicy::Everyone(_) => true,
             AcceptPolicy::Servers { plain } => {
                 if peer.encrypted {
                     matches!(peer.identity(), Some(Identity::Server(_)))
@@ -155,9 +157,11 @@ async fn accept(
         }
     };
     let (stream, peer): (Stream, _) = match &keys {
-        Some(keys) => {
-            connection.run(Box::pin(handshake(stream, keys, plain))).await?.inspect_err(report).ok()?
-        }
+        Some(keys) => connection
+            .run(Box::pin(handshake(stream, keys, &policy, plain)))
+            .await?
+            .inspect_err(report)
+            .ok()?,
         None => (Box::new(stream), plain),
     };
     if !policy.allows(&peer) {
@@ -180,7 +184,12 @@ async fn accept(
     Some(accepted)
 }
 
-async fn handshake(stream: TcpStream, keys: &Credentials, plain: PeerInfo) -> io::Result<(Stream, PeerInfo)> {
+async fn handshake(
+    stream: TcpStream,
+    keys: &Credentials,
+    policy: &AcceptPolicy,
+    plain: PeerInfo,
+) -> io::Result<(Stream, PeerInfo)> {
     let mut first = [0];
     if stream.peek(&mut first).await? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
@@ -188,8 +197,17 @@ async fn handshake(stream: TcpStream, keys: &Credentials, plain: PeerInfo) -> io
     if first[0] != TLS_HANDSHAKE_BYTE {
         return Ok((Box::new(stream), plain));
     }
-    let config = trust::server(keys).map_err(io::Error::other)?;
+
+    let certificates: Arc<dyn ResolvesServerCert> = match policy {
+        AcceptPolicy::Everyone(names) => {
+            let local_address = stream.local_addr()?.ip();
+            Arc::new(NameResolver { keys: keys.live(), names: names.clone(), local_address })
+        }
+        AcceptPolicy::Servers { .. } => Arc::new(CertResolver(keys.live())),
+    };
+    let config = trust::server(certificates).map_err(io::Error::other)?;
     let stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;
+
     let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let certificate = presented.and_then(|der| keys.keyring().verify(der)).filter(is_acceptable);
     Ok((Box::new(stream), PeerInfo { certificate, encrypted: true, ..plain }))

@@ -9,17 +9,22 @@
 use std::fmt;
 use std::time::SystemTime;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use berth_api::tls::{Fingerprint, provider};
 use prost::Message;
 use rustls::pki_types::CertificateDer;
 
-use crate::ca::{CertificateAuthority, Fingerprint};
+use crate::ca::CertificateAuthority;
 use crate::certificate::Certificate;
 use crate::keys::{Error, invalid_key};
-use crate::trust::provider;
 
 /// The number of CA rotations for which a client can keep an old fingerprint. Each adds two certificates to
 /// every handshake.
 const CROSS_CERTIFICATES_MAX: usize = 4;
+
+/// The number of bytes that fill a PEM line of 64 characters.
+const PEM_LINE_BYTES: usize = 48;
 
 /// An encryption key for secrets.
 pub type SecretsKey = [u8; 32];
@@ -76,7 +81,8 @@ impl fmt::Debug for Keyring {
 impl Keyring {
     /// Generates the keys of a new cluster.
     pub(crate) fn create() -> Result<Keyring, Error> {
-        let secrets = Contents { secrets_keys: vec![random_key()?], ..Contents::default() };
+        let secrets =
+            Contents { secrets_keys: vec![random_bytes(size_of::<SecretsKey>())?], ..Contents::default() };
         Keyring(secrets).with_unrelated_authority()
     }
 
@@ -118,6 +124,11 @@ impl Keyring {
     /// Returns the fingerprint of the active CA.
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.0.authorities[self.active()].certificate)
+    }
+
+    /// Returns the certificate of the active CA in PEM (RFC 7468).
+    pub fn ca_pem(&self) -> String {
+        pem("CERTIFICATE", &self.0.authorities[self.active()].certificate)
     }
 
     /// Returns the CAs whose certificates are accepted, oldest first.
@@ -202,7 +213,7 @@ impl Keyring {
     /// # Errors
     /// Fails if the random number generator does.
     pub fn stage_secrets_key(&self) -> Result<Keyring, Error> {
-        let key = random_key()?;
+        let key = random_bytes(size_of::<SecretsKey>())?;
         Ok(self.next_version(|next| next.secrets_keys.push(key)))
     }
 
@@ -240,8 +251,16 @@ impl Keyring {
     }
 }
 
-fn random_key() -> Result<Vec<u8>, Error> {
-    let mut key = vec![0; size_of::<SecretsKey>()];
-    provider().secure_random.fill(&mut key).map_err(|_| invalid_key("the random number generator failed"))?;
-    Ok(key)
+pub(crate) fn pem(label: &str, der: &[u8]) -> String {
+    let lines: Vec<String> = der.chunks(PEM_LINE_BYTES).map(|line| STANDARD.encode(line)).collect();
+    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
+}
+
+pub(crate) fn random_bytes(count: usize) -> Result<Vec<u8>, Error> {
+    let mut bytes = vec![0; count];
+    provider()
+        .secure_random
+        .fill(&mut bytes)
+        .map_err(|_| invalid_key("the random number generator failed"))?;
+    Ok(bytes)
 }

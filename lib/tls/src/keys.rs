@@ -14,14 +14,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 use std::{fmt, fs, io};
 
+use berth_api::tls::Fingerprint;
 use prost::Message;
-use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::crypto::ring;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
-use crate::ca::Fingerprint;
 use crate::certificate::{Certificate, CertificateRequest, Identity};
 use crate::keyring::Keyring;
 use crate::signed_epoch::SignedEpoch;
@@ -122,7 +122,10 @@ impl CredentialsFile {
         let chain = [self.certificate.clone().into()].into_iter().chain(keyring.chain()).collect();
         let certified_key = CertifiedKey::new(chain, key);
         certified_key.keys_match().map_err(invalid_key)?;
+        let key_pair = KeyPair::try_from(&self.key[..]).map_err(invalid_key)?;
+
         Ok(Current {
+            public_key: key_pair.public_key_raw().to_vec(),
             trusted: keyring.trusted().collect(),
             keyring: Arc::new(keyring),
             certified_key: Arc::new(certified_key),
@@ -138,6 +141,8 @@ struct Current {
     /// A cache of [`Keyring::trusted`], which is consulted for every read and write on a connection.
     trusted: Vec<Fingerprint>,
     certified_key: Arc<CertifiedKey>,
+    /// The public half of `certified_key`, as an uncompressed P-256 point.
+    public_key: Vec<u8>,
     certificate: Certificate,
 }
 
@@ -163,6 +168,21 @@ impl LiveKeys {
 
     pub(crate) fn certified_key(&self) -> Arc<CertifiedKey> {
         Arc::clone(&self.0.borrow().certified_key)
+    }
+
+    /// Issues another certificate for this server's key, with the validity and the chain of its own.
+    pub(crate) fn certify(&self, mut params: CertificateParams) -> Result<CertifiedKey, Error> {
+        // One borrow keeps the key and the CA consistent during a rotation.
+        let current = self.0.borrow();
+        let signer = current.keyring.signer().ok_or(Error::NotAServer)?;
+
+        params.not_before = current.certificate.not_before().into();
+        params.not_after = current.certificate.expires.into();
+        let certificate = signer.issue(params, &current.public_key).map_err(invalid_key)?;
+
+        let mut chain = current.keyring.chain();
+        chain.insert(0, certificate.into());
+        Ok(CertifiedKey::new(chain, Arc::clone(&current.certified_key.key)))
     }
 }
 

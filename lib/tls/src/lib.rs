@@ -1,7 +1,8 @@
 //! mTLS connections and peer identities.
 //!
 //! Each cluster has its own CA. Every server holds the CA key and uses it to sign server and agent
-//! certificates. Clients pin the CA by its fingerprint, which is embedded in every token.
+//! certificates. Berth's clients pin the CA by its fingerprint, which is embedded in every token. Stock clients
+//! trust its certificate, and get a server certificate for the name that they dialed.
 //!
 //! ```text
 //!   CA ── signs ──> server and node certificates     (keys/ in the data directory)
@@ -12,23 +13,26 @@
 
 mod ca;
 mod certificate;
-mod connect;
 mod incoming;
 mod keyring;
 mod keys;
+mod names;
 mod node;
+mod peering;
 mod public;
 mod signed_epoch;
 mod trust;
 
-pub use ca::{CertificateAuthority, Fingerprint, ParseFingerprintError};
+pub use berth_api::tls::{Connector, Dialer, Duplex, Fingerprint, ParseFingerprintError, Stream};
+pub use ca::CertificateAuthority;
 pub use certificate::{Certificate, CertificateRequest, Identity};
-pub use connect::{Connector, Dialer, Duplex, Peering, Stream};
 pub use incoming::{AcceptPolicy, Accepted, PeerInfo, incoming};
 pub use keyring::{Keyring, SecretsKey};
 pub use keys::{CredentialBundle, Credentials, Error, HostKey, LiveKeys};
+pub use names::ServerNames;
 pub use node::NodeTls;
-pub use public::PublicCertificate;
+pub use peering::{Peering, dialer};
+pub use public::{CertificateFiles, PublicCertificate};
 pub use signed_epoch::{FIRST_EPOCH, SignedEpoch};
 
 #[cfg(test)]

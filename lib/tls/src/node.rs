@@ -4,14 +4,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use berth_api::tls::Stream;
 use rustls::{ClientConfig, CommonState, ServerConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::certificate::{Certificate, Identity};
-use crate::connect::Stream;
 use crate::keys::{Credentials, LiveKeys};
-use crate::trust;
+use crate::trust::{self, CertResolver};
 
 /// Performs handshakes with other nodes. Each returns the peer's unexpired node certificate from a trusted CA. The
 /// caller sets a timeout, and checks the node's name and whether it is revoked.
@@ -27,7 +27,7 @@ impl NodeTls {
     /// Fails if the credentials are invalid.
     pub fn new(keys: &Credentials) -> io::Result<NodeTls> {
         let client = trust::node_client(keys).map_err(io::Error::other)?;
-        let server = trust::server(keys).map_err(io::Error::other)?;
+        let server = trust::server(Arc::new(CertResolver(keys.live()))).map_err(io::Error::other)?;
         Ok(NodeTls { client: Arc::new(client), server: Arc::new(server), keys: keys.live() })
     }
 

@@ -15,7 +15,7 @@ use super::*;
 
 /// Connects to a server with these credentials. Returns the peer that the server sees, or `None` if it
 /// rejects the connection.
-async fn connect(
+pub(crate) async fn connect(
     server: &Arc<Credentials>,
     policy: AcceptPolicy,
     dialer: &Dialer,
@@ -60,14 +60,19 @@ fn node_credentials(server: &Credentials, dir: &Path, name: &str) -> Credentials
     Credentials::install(dir, &key, &bundle).unwrap()
 }
 
-fn rotate_authority(server: &Credentials) {
+pub(crate) fn rotate_authority(server: &Credentials) {
     server.update_keyring(server.keyring().stage_authority().unwrap()).unwrap();
     server.update_keyring(server.keyring().activate_authority()).unwrap();
 }
 
 /// Returns the identity that a server sees in a client.
 async fn identity_seen(server: &Arc<Credentials>, dialer: &Dialer) -> Option<Identity> {
-    connect(server, AcceptPolicy::Everyone, dialer).await.unwrap().unwrap().identity().cloned()
+    connect(server, AcceptPolicy::Everyone(ServerNames::default()), dialer)
+        .await
+        .unwrap()
+        .unwrap()
+        .identity()
+        .cloned()
 }
 
 #[tokio::test]
@@ -75,10 +80,10 @@ async fn peers_authenticate_only_within_the_same_ca() {
     let dir = tempfile::tempdir().unwrap();
     let server = Arc::new(Credentials::bootstrap(&dir.path().join("a"), 1).unwrap());
     let node = node_credentials(&server, &dir.path().join("n"), "Rack-7.x");
-    let agent = Dialer::trusting(node.fingerprint(), Some(&node)).unwrap();
-    let anonymous = Dialer::trusting(server.fingerprint(), None).unwrap();
-    let peer = Dialer::trusting(server.fingerprint(), Some(&server)).unwrap();
-    let everyone = AcceptPolicy::Everyone;
+    let agent = dialer(node.fingerprint(), Some(&node)).unwrap();
+    let anonymous = dialer(server.fingerprint(), None).unwrap();
+    let peer = dialer(server.fingerprint(), Some(&server)).unwrap();
+    let everyone = AcceptPolicy::Everyone(ServerNames::default());
     let who = async |policy: &AcceptPolicy, dialer| {
         connect(&server, policy.clone(), dialer).await.unwrap().map(|caller| caller.identity().cloned())
     };
@@ -104,7 +109,7 @@ async fn peers_authenticate_only_within_the_same_ca() {
 
     let other = Arc::new(Credentials::bootstrap(&dir.path().join("b"), 1).unwrap());
     assert!(connect(&other, everyone.clone(), &anonymous).await.unwrap_err().contains("UnknownIssuer"));
-    let foreign = Dialer::trusting(other.fingerprint(), Some(&node)).unwrap();
+    let foreign = dialer(other.fingerprint(), Some(&node)).unwrap();
     assert_eq!(identity_seen(&other, &foreign).await, None);
     // A node's certificate is signed by the CA but is not valid for a server.
     assert!(connect(&Arc::new(node), everyone, &anonymous).await.is_err());
@@ -206,10 +211,7 @@ async fn expired_server_certificate_identifies_nobody() {
     let server = Arc::new(Credentials::bootstrap(&dir.path().join("s"), 1).unwrap());
     let (key, bundle) = issue(&server, &Identity::Server(2), SystemTime::now() - 91 * DAY);
     let peer = Credentials::install(&dir.path().join("p"), &key, &bundle).unwrap();
-    assert_eq!(
-        identity_seen(&server, &Dialer::trusting(peer.fingerprint(), Some(&peer)).unwrap()).await,
-        None
-    );
+    assert_eq!(identity_seen(&server, &dialer(peer.fingerprint(), Some(&peer)).unwrap()).await, None);
 }
 
 #[tokio::test]
@@ -218,9 +220,9 @@ async fn rotation_keeps_pinned_clients_and_retirement_locks_out_the_old_ca() {
     let server = Arc::new(Credentials::bootstrap(&dir.path().join("s"), 1).unwrap());
     let stolen = Arc::new(Credentials::open(server.dir()).unwrap().unwrap());
     let node = node_credentials(&server, &dir.path().join("n"), "a");
-    let pinned = Dialer::trusting(server.fingerprint(), None).unwrap();
-    let agent = Dialer::trusting(server.fingerprint(), Some(&node)).unwrap();
-    let thief = Dialer::trusting(server.fingerprint(), Some(&stolen)).unwrap();
+    let pinned = dialer(server.fingerprint(), None).unwrap();
+    let agent = dialer(server.fingerprint(), Some(&node)).unwrap();
+    let thief = dialer(server.fingerprint(), Some(&stolen)).unwrap();
     for _ in 0..4 {
         rotate_authority(&server);
         assert_eq!(identity_seen(&server, &pinned).await, None);
@@ -233,5 +235,8 @@ async fn rotation_keeps_pinned_clients_and_retirement_locks_out_the_old_ca() {
 
     assert_eq!(identity_seen(&server, &agent).await, Some(Identity::Node("a".into())));
     assert_eq!(identity_seen(&server, &thief).await, None);
-    assert!(connect(&stolen, AcceptPolicy::Everyone, &agent).await.is_err(), "the agent accepts an impostor");
+    assert!(
+        connect(&stolen, AcceptPolicy::Everyone(ServerNames::default()), &agent).await.is_err(),
+        "the agent accepts an impostor"
+    );
 }

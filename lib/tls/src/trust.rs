@@ -1,44 +1,21 @@
-//! TLS configuration: the crypto provider, and how each end verifies its peer.
+//! TLS configuration: how servers and nodes verify their peers.
 
 use std::sync::Arc;
 
+use berth_api::tls::{HTTP_2, Roots, provider};
+use rustls::client::ResolvesClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
-use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
-    ServerConfig, SignatureScheme,
+    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
+    SignatureScheme,
 };
 
-use crate::ca::Fingerprint;
 use crate::keys::{Credentials, LiveKeys};
-
-/// The ALPN protocol ID of HTTP/2.
-const HTTP_2: &[u8] = b"h2";
-
-/// Builds a client configuration that pins the CA with this fingerprint, with an optional client certificate.
-pub(crate) fn client(trusted: Fingerprint, own: Option<&Credentials>) -> Result<ClientConfig, Error> {
-    let provider = provider();
-    let trusted = match own.filter(|keys| keys.keyring().includes(trusted)) {
-        Some(keys) => Trusted::Keyring(keys.live()),
-        None => Trusted::Pinned(trusted),
-    };
-    let verifier = ServerVerifier { trusted, provider: Arc::clone(&provider) };
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
-    let mut config = match own {
-        Some(keys) => config.with_client_cert_resolver(Arc::new(CertResolver(keys.live()))),
-        None => config.with_no_client_auth(),
-    };
-    config.alpn_protocols = vec![HTTP_2.to_vec()];
-    Ok(config)
-}
 
 /// Builds the configuration with which a node calls another. The caller must verify that node's certificate.
 pub(crate) fn node_client(keys: &Credentials) -> Result<ClientConfig, Error> {
@@ -52,20 +29,20 @@ pub(crate) fn node_client(keys: &Credentials) -> Result<ClientConfig, Error> {
 }
 
 /// Builds a server configuration. The caller must verify a client's certificate; see [`KeyPossession`].
-pub(crate) fn server(keys: &Credentials) -> Result<ServerConfig, Error> {
+pub(crate) fn server(certificates: Arc<dyn ResolvesServerCert>) -> Result<ServerConfig, Error> {
     let provider = provider();
     let clients = Arc::new(KeyPossession(Arc::clone(&provider)));
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(clients)
-        .with_cert_resolver(Arc::new(CertResolver(keys.live())));
+        .with_cert_resolver(certificates);
     config.alpn_protocols = vec![HTTP_2.to_vec()];
     Ok(config)
 }
 
 /// Resolves this host's current certificate, which can be renewed at runtime.
 #[derive(Debug)]
-struct CertResolver(LiveKeys);
+pub(crate) struct CertResolver(pub(crate) LiveKeys);
 
 impl ResolvesServerCert for CertResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
@@ -83,77 +60,11 @@ impl ResolvesClientCert for CertResolver {
     }
 }
 
-/// The CAs that may have issued a server's certificate.
-#[derive(Debug)]
-enum Trusted {
-    /// A CA that is known only by its fingerprint. The server includes its certificate in the chain.
-    Pinned(Fingerprint),
-    Keyring(LiveKeys),
-}
-
-impl Trusted {
-    fn roots(&self, chain: &[CertificateDer<'_>]) -> RootCertStore {
+impl Roots for LiveKeys {
+    fn roots(&self, _: &[CertificateDer<'_>]) -> RootCertStore {
         let mut roots = RootCertStore::empty();
-        match self {
-            Trusted::Pinned(pinned) => roots
-                .add_parsable_certificates(chain.iter().find(|ca| Fingerprint::of(ca) == *pinned).cloned()),
-            Trusted::Keyring(keys) => roots
-                .add_parsable_certificates(keys.keyring().trusted_certificates().map(CertificateDer::from)),
-        };
+        roots.add_parsable_certificates(self.keyring().trusted_certificates().map(CertificateDer::from));
         roots
-    }
-}
-
-#[derive(Debug)]
-struct ServerVerifier {
-    trusted: Trusted,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for ServerVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let unknown_issuer = || Error::InvalidCertificate(CertificateError::UnknownIssuer);
-        let roots = Arc::new(self.trusted.roots(intermediates));
-        // The builder fails only if there are no roots.
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&self.provider))
-            .build()
-            .map_err(|_| unknown_issuer())?;
-        verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
-
-    fn root_hint_subjects(&self) -> Option<&[DistinguishedName]> {
-        None
     }
 }
 
@@ -238,13 +149,4 @@ impl ServerCertVerifier for KeyPossession {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.signature_verification_algorithms.supported_schemes()
     }
-}
-
-pub(crate) fn provider() -> Arc<CryptoProvider> {
-    #[expect(
-        deprecated,
-        reason = "the other TLS providers add a newer key exchange but take minutes to build"
-    )]
-    let provider = ring::default_provider();
-    Arc::new(provider)
 }

@@ -9,6 +9,7 @@ pub mod event;
 mod fire;
 mod identity;
 mod image;
+mod mask;
 pub mod reply;
 mod report;
 mod service;
@@ -40,6 +41,7 @@ pub use envelope::{Envelope, Origin};
 pub use fire::{Fire, FireDecision, RunInterval};
 pub use identity::{IdentityChange, NodeJoin, ReencryptedValue};
 pub use image::ImageReport;
+pub use mask::UpdateMask;
 pub use report::{AttemptReport, AttemptUpdate, NodeReport, RecoveredAttempt, RecoveredAttempts};
 pub use scale::{ProviderCall, ProviderResponse, Scale};
 pub use service::{HealthReport, ServiceAction, ServiceDecision};
@@ -51,12 +53,10 @@ pub const TRANSITIONS_MAX: usize = 4_096;
 /// A request to the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Creates or updates a tenant, leaving its parent and policy unchanged.
-    ApplyTenant(TenantSpec),
     /// Creates or updates several tenants atomically. `force` allows limits below current usage and
     /// guarantees above cluster capacity.
     ApplyTenants {
-        tenants: Vec<TenantInTree>,
+        tenants: Vec<(TenantInTree, UpdateMask)>,
         force: bool,
     },
     /// Deletes a tenant that owns nothing.
@@ -145,8 +145,11 @@ pub enum Command {
     },
     /// Replaces ciphertexts after the secrets key was rotated. The secrets' versions do not change.
     ReencryptSecrets(Vec<ReencryptedValue>),
-    /// Creates a pool or replaces its settings.
-    ApplyPool(PoolSpec),
+    /// Creates or updates a pool.
+    ApplyPool {
+        spec: PoolSpec,
+        mask: UpdateMask,
+    },
     /// Deletes the settings of a pool whose instances have all terminated.
     DeletePool {
         pool: String,
@@ -179,11 +182,11 @@ pub enum Command {
     /// Starts control tasks. Those that are outdated or exceed the entry's budget are left as they are.
     StartControlTasks(Vec<ControlStart>),
     DecideApproval(DecideApproval),
-    /// Creates or updates a semaphore. A `description` of `None` leaves it unchanged.
+    /// Creates or updates a semaphore. Fields that are `None` are left unchanged. A new one needs `permits`.
     SetSemaphore {
         tenant: String,
         name: String,
-        permits: u32,
+        permits: Option<u32>,
         description: Option<String>,
     },
     DeleteSemaphore {
@@ -250,11 +253,12 @@ pub enum Command {
         tenant: String,
         volume: String,
     },
-    /// Creates or replaces a business calendar, and reschedules the jobs that use it.
+    /// Creates or updates a business calendar, and reschedules the jobs that use it.
     SetCalendar {
         tenant: String,
         name: String,
         calendar: BusinessCalendar,
+        mask: UpdateMask,
     },
     /// Deletes a business calendar that no job uses.
     DeleteCalendar {
@@ -327,7 +331,6 @@ pub enum Command {
 }
 
 canonical!(enum Command {
-    1: ApplyTenant(spec),
     2: Submit(submit),
     3: StopJob { 1: tenant, 2: job },
     4: CancelRun { 1: run, 2: skip_finally },
@@ -377,7 +380,7 @@ canonical!(enum Command {
     81: Resume { 1: force, 2: catch_up },
     82: Adopt,
     90: RaiseLevel(level),
-    110: ApplyPool(spec),
+    110: ApplyPool { 1: spec, 2: mask },
     111: DeletePool { 1: pool },
     112: Scale(changes),
     120: Repair(request),
@@ -388,7 +391,7 @@ canonical!(enum Command {
     141: DecideApproval(decision),
     142: SetSemaphore { 1: tenant, 2: name, 3: permits, 4: description },
     143: DeleteSemaphore { 1: tenant, 2: name },
-    150: SetCalendar { 1: tenant, 2: name, 3: calendar },
+    150: SetCalendar { 1: tenant, 2: name, 3: calendar, 4: mask },
     151: DeleteCalendar { 1: tenant, 2: name },
     170: ReserveBlobs { 1: tenant, 2: blobs },
     171: CommitBlobs(commit),
@@ -404,6 +407,21 @@ canonical!(enum Command {
     360: StartBackups,
     361: RecordBackup(as_of),
 });
+
+impl Command {
+    /// Returns a command that creates or updates a tenant, and leaves its parent and policy unchanged.
+    pub fn apply_tenant(spec: TenantSpec) -> Command {
+        let defaults = TenantInTree::new(&spec.name);
+        let mask = UpdateMask::of(&["weight", "limit", "notify"]);
+        Command::ApplyTenants { tenants: vec![(TenantInTree { spec, ..defaults }, mask)], force: false }
+    }
+
+    /// Returns a command that creates these tenants or replaces all of their settings.
+    pub fn replace_tenants(tenants: Vec<TenantInTree>, force: bool) -> Command {
+        let tenants = tenants.into_iter().map(|tenant| (tenant, UpdateMask::all())).collect();
+        Command::ApplyTenants { tenants, force }
+    }
+}
 
 /// A request to create a token. It contains only the hash of the secret.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -124,7 +124,7 @@ pub struct RunId(pub u128);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
-/// The hash of a token's secret: 16 bytes of BLAKE3.
+/// The hash of a token's secret: the first 16 bytes of its SHA-256.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct TokenHash(pub u128);
 
@@ -199,8 +199,8 @@ base32_id!(TokenHash);
 impl TokenHash {
     /// Hashes a token secret. Secrets are long and random, so no salt or key stretching is needed.
     pub fn of(secret: &str) -> TokenHash {
-        let hash = blake3::hash(secret.as_bytes());
-        let (first, _) = hash.as_bytes().split_at(16);
+        let hash = ring::digest::digest(&ring::digest::SHA256, secret.as_bytes());
+        let (first, _) = hash.as_ref().split_at(16);
         TokenHash(u128::from_be_bytes(first.try_into().expect("16 bytes")))
     }
 }

@@ -65,7 +65,7 @@ pub use placement::{
 };
 pub use python::{PackageIndex, Python, PythonEntry};
 pub use remote::Remote;
-pub use retry::{CAUSES_MAX, FailureKind, Retry};
+pub use retry::{CAUSES_MAX, FailureKind, Retry, delay_bounds};
 pub use run_services::{Footprint, RUN_SERVICES_MAX, RunServices, ServiceSet};
 pub use runtime::{
     Container, FILE_PATH_BYTES_MAX, FILES_MAX, FileContent, Network, OnDisconnect, PORTS_MAX, Port,

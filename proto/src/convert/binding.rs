@@ -1,13 +1,15 @@
 //! Conversions of node bindings.
 
+use berth_types::command::UpdateMask;
 use berth_types::model::{DEFAULT_POOL, NodeBinding, POOL_ATTRIBUTE};
 use berth_types::name::NameKind;
 use prost::Message;
 
 use super::facts::ATTRIBUTE_KEY_MAX;
 use super::field::{check_len, check_name, check_text};
+use super::mask::Fields;
 use super::{Error, ErrorKind};
-use crate::v1;
+use crate::{FieldMask, v1};
 
 /// Maximum encoded size of a binding. It is part of the node's certificate, and thus of every handshake.
 const BINDING_BYTES_MAX: usize = 8 * 1024;
@@ -31,6 +33,25 @@ pub fn from_proto(binding: v1::NodeBinding) -> Result<NodeBinding, Error> {
         }
     }
     Ok(NodeBinding { pool, attributes: binding.attributes, tenants: binding.tenants.into_iter().collect() })
+}
+
+/// Converts an update of a node's binding. The state machine checks the merged binding.
+///
+/// # Errors
+/// See [`from_proto`]. Also fails if the mask has an unknown path.
+pub fn update_from_proto(
+    binding: v1::NodeBinding,
+    mask: Option<FieldMask>,
+) -> Result<(NodeBinding, UpdateMask), Error> {
+    let has_pool = !binding.pool.is_empty();
+    let binding = from_proto(binding)?;
+
+    let mask = Fields::default()
+        .value("pool", has_pool)
+        .map("attributes", &binding.attributes)
+        .value("tenants", !binding.tenants.is_empty())
+        .resolve(mask.as_ref())?;
+    Ok((binding, mask))
 }
 
 pub fn to_proto(binding: &NodeBinding) -> v1::NodeBinding {

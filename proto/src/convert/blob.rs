@@ -80,3 +80,21 @@ fn check_batch(lengths: impl ExactSizeIterator<Item = usize>, field: &str) -> Re
     check_len(lengths.len(), BATCH_RANGES_MAX, field)?;
     check_len(lengths.fold(0, usize::saturating_add), BATCH_BYTES_MAX as usize, field)
 }
+
+#[cfg(test)]
+mod tests {
+    use berth_api::upload as published;
+    use berth_types::blob;
+    use berth_types::job_spec::upload;
+
+    #[test]
+    fn clients_and_servers_have_the_same_limits_and_paths() {
+        assert_eq!(published::BLOB_BYTES_MAX, blob::BLOB_BYTES_MAX);
+        assert_eq!(published::BATCH_BYTES_MAX, blob::BATCH_BYTES_MAX);
+        assert_eq!(published::BATCH_RANGES_MAX, blob::BATCH_RANGES_MAX);
+        assert_eq!(published::UPLOAD_BYTES_MAX, upload::UPLOAD_BYTES_MAX);
+        assert_eq!(published::ENTRIES_MAX, upload::ENTRIES_MAX);
+        assert_eq!(published::UPLOAD_DIR, upload::UPLOAD_DIR);
+        assert_eq!(published::PINS_DIR, upload::PINS_DIR);
+    }
+}

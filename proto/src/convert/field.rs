@@ -1,11 +1,18 @@
 //! Validation of single fields, and conversion of enums.
 
+use berth_types::command::BatchAction;
 use berth_types::job_spec::{
-    Dst, ExecutorKind, JobKind, JoinPolicy, Missed, NotificationTrigger, Overlap, ParamKind,
+    ApprovalTimeout, ConditionKind, Dst, ExecutorKind, JobKind, JoinPolicy, Missed, Network,
+    NotificationTrigger, Overlap, ParamKind, Protocol, StopScope, StopSignal, TaskRole, Trigger,
+    UpstreamResult,
 };
-use berth_types::model::{InstanceState, Isolation, Role};
+use berth_types::model::{
+    ContainerRuntime, DateState, InstanceState, Isolation, Packing, PreemptionCause, Role, RolloutState,
+};
 use berth_types::name::{NAME_MAX, NameKind};
 use berth_types::reason::SkipReason;
+use berth_types::time::business::Roll;
+use berth_types::time::window::Size;
 
 use super::{Error, ErrorKind};
 use crate::v1;
@@ -63,19 +70,6 @@ pub(super) fn convert_each<T, U>(
         .collect()
 }
 
-/// Parses `text` as one of the values in `all`. Returns `None` for an empty string.
-pub(super) fn parse_keyword<T: Copy>(
-    text: &str,
-    all: &[T],
-    to_str: fn(T) -> &'static str,
-    field: &str,
-) -> Result<Option<T>, Error> {
-    match all.iter().copied().find(|value| to_str(*value) == text) {
-        None if !text.is_empty() => Err(Error::at(field, ErrorKind::Invalid("unknown value"))),
-        found => Ok(found),
-    }
-}
-
 /// A `berth-types` enum that has a protobuf counterpart.
 pub trait ProtoEnum: Sized {
     /// Converts a protobuf enum number.
@@ -84,40 +78,76 @@ pub trait ProtoEnum: Sized {
     /// If the number is unspecified or unknown. The error path is `field`.
     fn from_proto(number: i32, field: &str) -> Result<Self, Error>;
 
+    /// Converts a protobuf enum number, or returns `None` if it is unspecified.
+    ///
+    /// # Errors
+    /// If the number is unknown. The error path is `field`.
+    fn from_optional(number: i32, field: &str) -> Result<Option<Self>, Error> {
+        if number == 0 {
+            return Ok(None);
+        }
+        Self::from_proto(number, field).map(Some)
+    }
+
     fn to_proto(self) -> i32;
 }
 
 /// Implements `ProtoEnum`. Both matches are exhaustive, so a variant missing on either side fails to compile.
 macro_rules! choice {
     ($name:ident: $($variant:ident),+) => {
+        choice!($name as $name: $($variant = $variant),+);
+    };
+    ($name:ident as $wire:ident: $($variant:ident),+) => {
+        choice!($name as $wire: $($variant = $variant),+);
+    };
+    ($name:ident as $wire:ident: $($variant:ident = $wire_variant:ident),+) => {
         impl ProtoEnum for $name {
             fn from_proto(number: i32, field: &str) -> Result<Self, Error> {
-                match v1::$name::try_from(number) {
-                    $(Ok(v1::$name::$variant) => Ok($name::$variant),)+
-                    Ok(v1::$name::Unspecified) => Err(Error::at(field, ErrorKind::Unspecified)),
+                match v1::$wire::try_from(number) {
+                    $(Ok(v1::$wire::$wire_variant) => Ok($name::$variant),)+
+                    Ok(v1::$wire::Unspecified) => Err(Error::at(field, ErrorKind::Unspecified)),
                     Err(_) => Err(Error::at(field, ErrorKind::UnknownValue(number))),
                 }
             }
 
             fn to_proto(self) -> i32 {
                 match self {
-                    $($name::$variant => v1::$name::$variant.into(),)+
+                    $($name::$variant => v1::$wire::$wire_variant.into(),)+
                 }
             }
         }
     };
 }
 
+choice!(ApprovalTimeout: Fail, Skip, Approve);
+choice!(BatchAction: Pause, Resume, Cancel);
+choice!(ConditionKind: Exists, Absent, Http, Tcp, Command, Connection, New, Messages);
+choice!(ContainerRuntime: Engine, Sandbox, RestrictedEngine);
+choice!(DateState: Pending, Running, Succeeded, Skipped, Failed);
 choice!(Dst: Vixie, Literal);
 choice!(ExecutorKind: Exec, Container, Fake, Transfer);
+choice!(InstanceState: Requested, Starting, Up, Terminating, Off);
 choice!(Isolation: Cgroups, PidNamespace, Sandbox, Network);
 choice!(JobKind: Job, Service);
 choice!(JoinPolicy: SameRun, Latest, Window);
-choice!(InstanceState: Requested, Starting, Up, Terminating, Off);
 choice!(Missed: Latest, Skip, All);
+choice!(Network: None, Outbound, Host);
 choice!(NotificationTrigger: Failed, EveryFailure, Recovered, Resolved, Late, NeverStarted, Succeeded, Stale, Rebuilt, RepairEnded, ApprovalRequested);
 choice!(Overlap: Skip, AllowAll, BufferOne, BufferAll, CancelOther);
+choice!(Packing as PoolPolicy: BinPack, Spread);
 choice!(ParamKind: Text, Integer, Bool, Date, Float, List, Choice, Timestamp, Json);
+choice!(PreemptionCause: Reclaim, FairShare);
+choice!(Protocol: Tcp, Http);
 choice!(Role: Viewer, Submitter, Admin, Operator, Node, Server);
+choice!(Roll: Skip, Next, Previous);
+choice!(RolloutState: Rolling, Canary, Done, Reverting, Reverted, Paused);
+choice!(Size as WindowSize: Minute, Hour, Day, Month);
 choice!(SkipReason: Overlap, CatchUp, Full, Superseded, Upstream, Paused, AlreadySucceeded,
     Condition, ExitCode, Timeout, NoItems, Promotion, NotApproved);
+choice!(StopScope: All, Main);
+choice!(StopSignal as StopSignal: Term = Sigterm, Int = Sigint, Hup = Sighup, Quit = Sigquit, Usr1 = Sigusr1,
+    Usr2 = Sigusr2, Winch = Sigwinch);
+choice!(TaskRole as TaskRole: Main = Tasks, OnFailure = OnFailure, Finally = Finally);
+choice!(Trigger as TriggerRule: AllSuccess, AllDone, AllFailed, OneSuccess, OneFailed, OneDone, NoneFailed,
+    NoneSkipped, AllSkipped, NoneFailedMinOneSuccess, AllDoneMinOneSuccess, AllDoneMinOneFailed);
+choice!(UpstreamResult: Succeeded, Failed, Ended);

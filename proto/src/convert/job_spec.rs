@@ -1,5 +1,5 @@
-//! Conversions of job specs. They check only what the target types cannot represent. The rules that a spec must
-//! satisfy are in `berth_types::job_spec::rules`.
+//! Conversions of job specs. Unset fields get the same defaults as in YAML. The conversions check only what the
+//! target types cannot represent. The rules that a spec must satisfy are in `berth_types::job_spec::rules`.
 
 mod after;
 mod data;
@@ -15,17 +15,18 @@ mod tenancy;
 use berth_types::encoding::{level, stored};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    DEFAULT_REQUESTS, Deadline, JobKind, JobSpec, JobTriggers, Metadata, SPEC_BYTES_MAX, link_groups,
+    Deadline, EVENTS_PARAM, Events, JobKind, JobSpec, JobTriggers, Metadata, SPEC_BYTES_MAX, link_groups,
 };
-use berth_types::time::Millis;
 use prost::Message as _;
 
-use super::field::{convert_each, narrow};
+use super::field::{convert_each, narrow, required};
+use super::time::{duration_to_proto, optional_duration, parse_duration};
 use super::{Error, ErrorKind, ProtoEnum, notify};
 use crate::v1;
 
 pub use schedule::{from_proto as schedule_from_proto, to_proto as schedule_to_proto};
 
+const DEFAULT_PRIORITY: u32 = 50;
 /// Maximum size of the triggers that are sent along with a spec, which is enough for thousands of jobs.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
@@ -51,37 +52,47 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
              `berth operator upgrade status`"
         ))));
     }
-    if (JobKind::from_proto(spec.kind, "kind")? == JobKind::Service) != spec.service.is_some() {
+
+    let kind = JobKind::from_optional(spec.kind, "kind")?;
+    if kind.is_some_and(|kind| (kind == JobKind::Service) != spec.service.is_some()) {
         return Err(Error::at(
             "kind",
             ErrorKind::Invalid("a service must set `service`, and a job must not"),
         ));
     }
+
     let mut tasks = convert_each(spec.tasks, "tasks", task::from_proto)?;
     link_groups(&mut tasks);
+
+    let has_schedule = spec.schedule.is_some();
+    let needs_every_date = spec.data.is_some() || spec.depends_on_past;
     Ok(JobSpec {
         service: spec
             .service
-            .map(service::from_proto)
+            .map(|service| service::from_proto(service, tasks.first()))
             .transpose()
             .map_err(|error| error.in_field("service"))?,
         tenant: spec.tenant,
         tenancy: spec.for_each_tenant.map(tenancy::from_proto).unwrap_or_default(),
         name: spec.name,
         metadata: Metadata { description: spec.description, owner: spec.owner, labels: spec.labels },
-        priority: narrow(spec.priority, u8::MAX.into(), "priority")?,
+        priority: narrow(spec.priority.unwrap_or(DEFAULT_PRIORITY), u8::MAX.into(), "priority")?,
         schedule: spec
             .schedule
-            .map(schedule::from_proto)
+            .map(|schedule| schedule::for_job(schedule, needs_every_date))
             .transpose()
             .map_err(|error| error.in_field("schedule"))?,
         tasks,
         params: convert_each(spec.params, "params", params::from_proto)?,
-        after: spec.after.map(after::from_proto).transpose().map_err(|error| error.in_field("after"))?,
-        timeout: spec.timeout_ms.map(Millis),
-        queue_timeout: spec.queue_timeout_ms.map(Millis),
+        after: spec
+            .after
+            .map(|after| after::from_proto(after, has_schedule))
+            .transpose()
+            .map_err(|error| error.in_field("after"))?,
+        timeout: optional_duration(spec.timeout, "timeout")?,
+        queue_timeout: optional_duration(spec.queue_timeout, "queue_timeout")?,
         semaphores: spec.semaphores,
-        cleanup_timeout: spec.cleanup_timeout_ms.map(Millis),
+        cleanup_timeout: optional_duration(spec.cleanup_timeout, "cleanup_timeout")?,
         data: spec.data.map(data::from_proto).transpose().map_err(|error| error.in_field("data"))?,
         events: spec
             .events
@@ -89,27 +100,33 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
             .transpose()
             .map_err(|error| error.in_field("events"))?,
         notify: spec.notify.map(|list| notify::from_proto(list.items)).transpose()?,
-        deadline: spec
-            .deadline
-            .map(|deadline| Deadline { after: Millis(deadline.after_ms), cancel: deadline.cancel }),
+        deadline: spec.deadline.map(deadline_from_proto).transpose()?,
         upload: Some(spec.upload).filter(|name| !name.is_empty()),
         concurrency_limit: spec.concurrency_limit,
         depends_on_past: spec.depends_on_past,
     })
 }
 
-/// Converts a spec that a client has sent, adds the default requests for CPU and memory, and checks it against
-/// every rule.
+fn deadline_from_proto(deadline: v1::Deadline) -> Result<Deadline, Error> {
+    let after = required(deadline.after, "deadline.after")?;
+    Ok(Deadline { after: parse_duration(after, "deadline.after")?, cancel: deadline.cancel })
+}
+
+/// Converts a spec that a client has sent, adds the defaults of fields that cannot be unset, such as the requests
+/// for CPU and memory, and checks it against every rule.
 ///
 /// # Errors
 /// Returns the first error, with its field path.
 pub fn from_client(spec: v1::JobSpec) -> Result<JobSpec, Error> {
     let mut spec = from_proto(spec)?;
-    for task in spec.tasks.iter_mut().filter(|task| task.control().is_none()) {
-        for (name, amount) in DEFAULT_REQUESTS {
-            task.resources.entry(name.to_owned()).or_insert(amount);
-        }
+    for task in &mut spec.tasks {
+        task::add_default_requests(task);
+        service::add_defaults(task);
     }
+    if spec.events.is_some() && spec.param(EVENTS_PARAM).is_none() {
+        spec.params.push(Events::param());
+    }
+
     // The size comes first, because it bounds the cost of the other checks.
     check_size(&spec)?;
     spec.validate()?;
@@ -127,23 +144,24 @@ pub fn to_proto(spec: &JobSpec) -> v1::JobSpec {
         description: spec.metadata.description.clone(),
         owner: spec.metadata.owner.clone(),
         labels: spec.metadata.labels.clone(),
-        priority: u32::from(spec.priority),
+        priority: Some(u32::from(spec.priority)),
         schedule: spec.schedule.as_ref().map(schedule_to_proto),
         tasks: spec.tasks.iter().map(task::to_proto).collect(),
         params: spec.params.iter().map(params::to_proto).collect(),
         after: spec.after.as_ref().map(after::to_proto),
-        timeout_ms: spec.timeout.map(|ms| ms.0),
-        queue_timeout_ms: spec.queue_timeout.map(|ms| ms.0),
+        timeout: spec.timeout.map(duration_to_proto),
+        queue_timeout: spec.queue_timeout.map(duration_to_proto),
         semaphores: spec.semaphores.clone(),
         concurrency_limit: spec.concurrency_limit,
         depends_on_past: spec.depends_on_past,
-        cleanup_timeout_ms: spec.cleanup_timeout.map(|ms| ms.0),
+        cleanup_timeout: spec.cleanup_timeout.map(duration_to_proto),
         data: spec.data.as_ref().map(data::to_proto),
         events: spec.events.as_ref().map(data::events_to_proto),
         notify: spec.notify.as_deref().map(|list| v1::NotifyList { items: notify::to_proto(list) }),
-        deadline: spec
-            .deadline
-            .map(|deadline| v1::Deadline { after_ms: deadline.after.0, cancel: deadline.cancel }),
+        deadline: spec.deadline.map(|deadline| v1::Deadline {
+            after: Some(duration_to_proto(deadline.after)),
+            cancel: deadline.cancel,
+        }),
         upload: spec.upload.clone().unwrap_or_default(),
     }
 }
@@ -159,7 +177,11 @@ pub fn batch_from_client(batch: Vec<v1::JobTriggers>) -> Result<Vec<JobTriggers>
 fn triggers_from_client(job: v1::JobTriggers) -> Result<JobTriggers, Error> {
     let schedule =
         job.schedule.map(schedule::from_proto).transpose().map_err(|error| error.in_field("schedule"))?;
-    let after = job.after.map(after::from_proto).transpose().map_err(|error| error.in_field("after"))?;
+    let after = job
+        .after
+        .map(|after| after::from_proto(after, schedule.is_some()))
+        .transpose()
+        .map_err(|error| error.in_field("after"))?;
 
     let triggers = JobTriggers { name: job.name, schedule, after, on_demand: job.on_demand };
     triggers.validate()?;

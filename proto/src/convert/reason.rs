@@ -3,8 +3,8 @@
 use berth_types::reason::{self, EndReason, SkipReason, WaitReason};
 
 use super::{Error, ErrorKind, ProtoEnum};
-use crate::v1;
 use crate::v1::end_reason::Kind;
+use crate::{agent, time, v1};
 
 /// Maximum number of upstream tasks in a wait reason. A response has one reason for each task of a job.
 const DEPENDENCIES_LISTED_MAX: usize = 20;
@@ -72,22 +72,22 @@ pub fn to_proto(reason: &EndReason) -> v1::EndReason {
 /// Converts a failure source. Older agents omit the field, in which case the task is held responsible.
 /// `field` is the error path.
 pub(super) fn failure_source_from_proto(source: i32, field: &str) -> Result<reason::FailureSource, Error> {
-    match v1::FailureSource::try_from(source)
+    match agent::FailureSource::try_from(source)
         .map_err(|_| Error::at(field, ErrorKind::UnknownValue(source)))?
     {
-        v1::FailureSource::Unspecified | v1::FailureSource::Task => Ok(reason::FailureSource::Task),
-        v1::FailureSource::Node => Ok(reason::FailureSource::Node),
-        v1::FailureSource::MissingProgram => Ok(reason::FailureSource::MissingProgram),
-        v1::FailureSource::Restart => Ok(reason::FailureSource::Restart),
+        agent::FailureSource::Unspecified | agent::FailureSource::Task => Ok(reason::FailureSource::Task),
+        agent::FailureSource::Node => Ok(reason::FailureSource::Node),
+        agent::FailureSource::MissingProgram => Ok(reason::FailureSource::MissingProgram),
+        agent::FailureSource::Restart => Ok(reason::FailureSource::Restart),
     }
 }
 
-pub(super) fn failure_source_to_proto(source: reason::FailureSource) -> v1::FailureSource {
+pub(super) fn failure_source_to_proto(source: reason::FailureSource) -> agent::FailureSource {
     match source {
-        reason::FailureSource::Task => v1::FailureSource::Task,
-        reason::FailureSource::Node => v1::FailureSource::Node,
-        reason::FailureSource::MissingProgram => v1::FailureSource::MissingProgram,
-        reason::FailureSource::Restart => v1::FailureSource::Restart,
+        reason::FailureSource::Task => agent::FailureSource::Task,
+        reason::FailureSource::Node => agent::FailureSource::Node,
+        reason::FailureSource::MissingProgram => agent::FailureSource::MissingProgram,
+        reason::FailureSource::Restart => agent::FailureSource::Restart,
     }
 }
 
@@ -113,14 +113,19 @@ pub fn wait_to_proto(wait: &WaitReason) -> v1::WaitReason {
         WaitReason::Placement { what: detail } => message(Kind::Placement, detail.clone()),
         WaitReason::Retry { at, after, message: note } => {
             let note = if note.is_empty() { String::new() } else { format!(": {note}") };
-            v1::WaitReason { at_ms: Some(at.0), ..message(Kind::Retry, format!("{after}{note}, retrying")) }
+            v1::WaitReason {
+                until: Some(time::timestamp(at.0)),
+                ..message(Kind::Retry, format!("{after}{note}, retrying"))
+            }
         }
-        WaitReason::Delay { until } => {
-            v1::WaitReason { at_ms: Some(until.0), ..message(Kind::Delay, "ends".to_owned()) }
-        }
-        WaitReason::Fire { at } => {
-            v1::WaitReason { at_ms: Some(at.0), ..message(Kind::Scheduled, "scheduled".to_owned()) }
-        }
+        WaitReason::Delay { until } => v1::WaitReason {
+            until: Some(time::timestamp(until.0)),
+            ..message(Kind::Delay, "ends".to_owned())
+        },
+        WaitReason::Fire { at } => v1::WaitReason {
+            until: Some(time::timestamp(at.0)),
+            ..message(Kind::Scheduled, "scheduled".to_owned())
+        },
         WaitReason::Overlap { what } => message(Kind::PreviousRun, what.clone()),
         WaitReason::Paused { what } => message(Kind::Paused, what.clone()),
     }

@@ -1,23 +1,26 @@
-//! Errors of the public API: a gRPC status with an [`ErrorDetail`] as its binary details.
+//! Errors of the public API: their codes, their retry delays, and the size limit of an [`ErrorDetail`].
 
+use berth_api::status::encode;
+pub use berth_api::status::{RETRY_AWAITING_RESUME_MS, from_status};
 use berth_types::code::Code;
 use berth_types::command::reply::Rejection;
-use prost::Message;
 use tonic::{Code as Grpc, Status};
 
 use super::Error;
+use crate::time;
 use crate::v1::{ErrorCode, ErrorDetail, FieldViolation, Severity};
 
 /// Suggested retry delay when there is no leader.
 pub const RETRY_NO_LEADER_MS: u64 = 500;
 /// Suggested retry delay when a queue is full.
 pub const RETRY_OVERLOADED_MS: u64 = 200;
-/// Suggested retry delay while a restored cluster awaits its resume.
-pub const RETRY_AWAITING_RESUME_MS: u64 = 1_000;
 
-// A status travels in HTTP/2 trailers, which gRPC clients limit to 8 KiB after percent and base64 encoding.
+/// A status travels in HTTP/2 trailers, which gRPC clients limit to 8 KiB. This leaves room for other headers.
+const TRAILER_BYTES_MAX: usize = 7_400;
 const TEXT_BYTES_MAX: usize = 1_000;
-const DETAIL_BYTES_MAX: usize = 3_500;
+/// A violation whose texts are this short fits beside the longest message.
+const SHORT_TEXT_BYTES_MAX: usize = 300;
+const VIOLATIONS_MAX: usize = 100;
 
 /// Creates an `ErrorDetail`, deriving the user-facing code and the retry delay from `error`.
 pub fn detail(error: ErrorCode, message: impl Into<String>) -> ErrorDetail {
@@ -34,36 +37,50 @@ pub fn detail(error: ErrorCode, message: impl Into<String>) -> ErrorDetail {
         code: codes(error).0.to_string(),
         message: message.into(),
         violations: Vec::new(),
-        retry_after_ms,
+        retry_after: retry_after_ms.map(time::duration),
         leader_address: String::new(),
     }
 }
 
 /// Converts the details to a status, shortening them if they quote a large part of the request.
 pub fn to_status(detail: &ErrorDetail) -> Status {
+    let (_, code) = codes(detail.error());
     let mut detail = detail.clone();
-    shorten(&mut detail.message);
-    for FieldViolation { path, message, help, .. } in &mut detail.violations {
-        [path, message, help].into_iter().for_each(shorten);
+    shorten(&mut detail.message, TEXT_BYTES_MAX);
+    detail.violations.truncate(VIOLATIONS_MAX);
+    shorten_violations(&mut detail.violations, TEXT_BYTES_MAX);
+
+    let mut status = encode(code, &detail);
+    while !fits_in_trailers(&status) && detail.violations.len() > 1 {
+        detail.violations.pop();
+        status = encode(code, &detail);
     }
-    while detail.encoded_len() > DETAIL_BYTES_MAX && detail.violations.pop().is_some() {}
-    Status::with_details(codes(detail.error()).1, detail.message.clone(), detail.encode_to_vec().into())
+    if fits_in_trailers(&status) {
+        return status;
+    }
+
+    shorten_violations(&mut detail.violations, SHORT_TEXT_BYTES_MAX);
+    encode(code, &detail)
 }
 
-fn shorten(text: &mut String) {
-    if text.len() > TEXT_BYTES_MAX {
-        text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+/// The message is percent-encoded, which can triple its size, and the details are in base64.
+fn fits_in_trailers(status: &Status) -> bool {
+    3 * status.message().len() + status.details().len() * 4 / 3 <= TRAILER_BYTES_MAX
+}
+
+fn shorten_violations(violations: &mut [FieldViolation], bytes_max: usize) {
+    for FieldViolation { path, message, help, .. } in violations {
+        for text in [path, message, help] {
+            shorten(text, bytes_max);
+        }
+    }
+}
+
+fn shorten(text: &mut String, bytes_max: usize) {
+    if text.len() > bytes_max {
+        text.truncate(text.floor_char_boundary(bytes_max));
         text.push_str("...");
     }
-}
-
-/// Decodes the details of a status. Returns `None` if the status did not come from Berth's API.
-pub fn from_status(status: &Status) -> Option<ErrorDetail> {
-    if status.details().is_empty() {
-        return None;
-    }
-    let detail = ErrorDetail::decode(status.details()).ok()?;
-    (detail.error() != ErrorCode::Unspecified).then_some(detail)
 }
 
 /// Creates the details for a command that the state machine rejected.
@@ -163,10 +180,47 @@ fn codes(error: ErrorCode) -> (Code, Grpc) {
         ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::StaleTerm => {
             (Code::NoLeader, Grpc::Unavailable)
         }
-        ErrorCode::Overloaded => (Code::Overloaded, Grpc::ResourceExhausted),
-        ErrorCode::OutcomeUnknown => (Code::OutcomeUnknown, Grpc::Unknown),
+        ErrorCode::Overloaded => (Code::Overloaded, Grpc::Unavailable),
+        ErrorCode::OutcomeUnknown => (Code::OutcomeUnknown, Grpc::Unavailable),
         ErrorCode::LogsUnavailable => (Code::LogsUnavailable, Grpc::Unavailable),
         ErrorCode::AwaitingResume => (Code::AwaitingResume, Grpc::Unavailable),
         ErrorCode::DiskFull => (Code::DiskFull, Grpc::ResourceExhausted),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exactly_the_retryable_errors_are_unavailable() {
+        for error in (0..1_000_i32).filter_map(|number| ErrorCode::try_from(number).ok()) {
+            let detail = detail(error, "text");
+            let is_unavailable = to_status(&detail).code() == Grpc::Unavailable;
+            assert_eq!(is_unavailable, detail.retry_after.is_some(), "{error}");
+        }
+    }
+
+    #[test]
+    fn large_errors_fit_in_the_trailers_and_keep_a_violation() {
+        for (length, kept) in [(10, 20), (5_000, 1)] {
+            let text = "\u{e9}".repeat(length);
+            let violation = FieldViolation {
+                path: text.clone(),
+                message: text.clone(),
+                help: text.clone(),
+                ..FieldViolation::default()
+            };
+            let status = to_status(&ErrorDetail {
+                violations: vec![violation; 20],
+                ..detail(ErrorCode::Invalid, text)
+            });
+            assert_eq!(from_status(&status).unwrap().violations.len(), kept);
+
+            // RFC 9113, section 6.5.2, adds 32 bytes for each field.
+            let response = status.into_http::<()>();
+            let sizes = response.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32);
+            assert!(sizes.sum::<usize>() < 8_000);
+        }
     }
 }

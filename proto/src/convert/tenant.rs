@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use berth_types::command::{TenantInTree, TenantSpec};
+use berth_types::command::{TenantInTree, TenantSpec, UpdateMask};
 use berth_types::model::TenantPolicy;
 use berth_types::name::NameKind;
 use berth_types::resources::{MEMORY, NamedResources};
+use prost::Message;
 
 use super::facts::resources_from_proto;
-use super::field::{check_name, check_range, convert_each, narrow, required};
+use super::field::{check_name, check_range};
+use super::mask::Fields;
 use super::{Error, ErrorKind, notify};
-use crate::v1;
+use crate::{FieldMask, v1};
 
 /// Maximum number of tenants per request.
 const TENANTS_MAX: u64 = 2_000;
@@ -18,79 +20,133 @@ const TENANTS_MAX: u64 = 2_000;
 const AMOUNT_MAX: u64 = 10u64.pow(15);
 /// Maximum amount of memory: 1,000 petabytes.
 const MEMORY_MAX: u64 = 10u64.pow(18);
+/// Maximum size of a request's mask times its number of tenants. Each tenant gets a copy in one log entry.
+const MASKS_BYTES_MAX: usize = 1 << 20;
 
-/// Validates and converts a tenant spec.
+/// Converts the updates of one request, with defaults for unset fields. The state machine checks the merged
+/// tenants.
 ///
 /// # Errors
-/// If the tenant name or a resource name is invalid, or the weight is 0.
-pub fn from_proto(tenant: v1::TenantSpec) -> Result<TenantSpec, Error> {
-    spec_from_proto(tenant, 1)
+/// If a name is invalid or duplicated, a number is out of range, or the mask has an unknown path.
+pub fn all_from_proto(
+    tenants: Vec<v1::TenantSpec>,
+    mask: Option<FieldMask>,
+) -> Result<Vec<(TenantInTree, UpdateMask)>, Error> {
+    check_range(tenants.len() as u64, 1, TENANTS_MAX, "tenants")?;
+    if mask.as_ref().is_some_and(|mask| mask.encoded_len() > MASKS_BYTES_MAX / tenants.len()) {
+        return Err(Error::at(
+            "update_mask",
+            ErrorKind::Invalid("too long for this many tenants; split the request"),
+        ));
+    }
+
+    let mut seen = BTreeSet::new();
+    let mut updates = Vec::new();
+    for (index, tenant) in tenants.into_iter().enumerate() {
+        let locate = |error: Error| error.at_index(index).in_field("tenants");
+        let mask = fields(&tenant).resolve(mask.as_ref())?;
+        let tenant = from_proto(tenant).map_err(locate)?;
+        if !seen.insert(tenant.spec.name.clone()) {
+            return Err(locate(Error::at("name", ErrorKind::Duplicate(tenant.spec.name))));
+        }
+        updates.push((tenant, mask));
+    }
+    Ok(updates)
 }
 
-fn spec_from_proto(tenant: v1::TenantSpec, weight_min: u64) -> Result<TenantSpec, Error> {
+fn fields(tenant: &v1::TenantSpec) -> Fields {
+    Fields::default()
+        .value("weight", tenant.weight.is_some())
+        .value("parent", tenant.parent.is_some())
+        .map("limit", &tenant.limit)
+        .map("guarantee", &tenant.guarantee)
+        .map("borrowing_limit", &tenant.borrowing_limit)
+        .map("lending_limit", &tenant.lending_limit)
+        .value("max_running", tenant.max_running.is_some())
+        .value("max_queued", tenant.max_queued.is_some())
+        .value("submissions_per_second", tenant.submissions_per_second.is_some())
+        .value("memory_overcommit", tenant.memory_overcommit.is_some())
+        .value("notify", !tenant.notify.is_empty())
+}
+
+fn from_proto(tenant: v1::TenantSpec) -> Result<TenantInTree, Error> {
     check_name(&tenant.name, NameKind::Object, "name")?;
-    check_range(u64::from(tenant.weight), weight_min, u64::from(u32::MAX), "weight")?;
-    Ok(TenantSpec {
+    let parent = tenant.parent.unwrap_or_default();
+    if !parent.is_empty() {
+        check_name(&parent, NameKind::Object, "parent")?;
+    }
+
+    let policy = v1::TenantPolicy {
+        guarantee: tenant.guarantee,
+        borrowing_limit: tenant.borrowing_limit,
+        lending_limit: tenant.lending_limit,
+        max_running: tenant.max_running,
+        max_queued: tenant.max_queued,
+        submissions_per_second: tenant.submissions_per_second,
+        memory_overcommit: tenant.memory_overcommit.unwrap_or(false),
+    };
+    from_view(v1::TenantView {
         name: tenant.name,
-        weight: tenant.weight,
-        limit: amounts(tenant.limit, "limit")?,
-        notify: notify::from_proto(tenant.notify)?,
+        weight: tenant.weight.unwrap_or(1.0),
+        limit: tenant.limit,
+        parent,
+        policy: Some(policy),
+        notify: tenant.notify,
+        ..v1::TenantView::default()
     })
 }
 
-pub fn to_proto(tenant: &TenantSpec) -> v1::TenantSpec {
+pub fn to_proto(tenant: &TenantInTree) -> v1::TenantSpec {
+    let TenantInTree { spec, parent, policy } = tenant.clone();
     v1::TenantSpec {
-        name: tenant.name.clone(),
-        weight: tenant.weight,
-        limit: tenant.limit.clone(),
-        notify: notify::to_proto(&tenant.notify),
+        name: spec.name,
+        weight: Some(tenant.weight_milli() as f64 / 1000.0),
+        limit: spec.limit,
+        parent: Some(parent),
+        guarantee: policy.guarantee,
+        borrowing_limit: policy.borrowing_limit,
+        lending_limit: policy.lending_limit,
+        max_running: policy.running_max,
+        max_queued: policy.queued_max,
+        submissions_per_second: policy.submissions_per_second,
+        memory_overcommit: Some(policy.memory_overcommit),
+        notify: notify::to_proto(&spec.notify),
     }
-}
-
-/// Validates and converts the tenants of one request.
-///
-/// # Errors
-/// See [`from_proto`]. Also fails if an amount is too large or a name is duplicated.
-pub fn all_from_proto(tenants: Vec<v1::TenantInTree>) -> Result<Vec<TenantInTree>, Error> {
-    check_range(tenants.len() as u64, 1, TENANTS_MAX, "tenants")?;
-    let tenants = convert_each(tenants, "tenants", in_tree_from_proto)?;
-    let mut seen = BTreeSet::new();
-    match tenants.iter().position(|tenant| !seen.insert(&tenant.spec.name)) {
-        Some(at) => Err(Error::at("name", ErrorKind::Duplicate(tenants[at].spec.name.clone()))
-            .at_index(at)
-            .in_field("tenants")),
-        None => Ok(tenants),
-    }
-}
-
-fn in_tree_from_proto(tenant: v1::TenantInTree) -> Result<TenantInTree, Error> {
-    if !tenant.parent.is_empty() {
-        check_name(&tenant.parent, NameKind::Object, "parent")?;
-    }
-    let policy = policy_from_proto(tenant.policy.unwrap_or_default())?;
-    let spec = spec_from_proto(required(tenant.spec, "spec")?, (policy.weight_thousandths == 0).into())?;
-    Ok(TenantInTree { spec, parent: tenant.parent, policy })
 }
 
 /// Extracts a tenant's settings from a server response.
 ///
 /// # Errors
-/// If the quota settings or the channels are invalid.
+/// If the weight, the quota settings or the channels are invalid.
 pub fn from_view(view: v1::TenantView) -> Result<TenantInTree, Error> {
+    let (weight, weight_thousandths) = split_weight(view.weight).ok_or_else(|| {
+        let rule = "must be between 0.001 and 4294967295, with at most three decimal places";
+        Error::at("weight", ErrorKind::Invalid(rule))
+    })?;
+
     let spec = TenantSpec {
         name: view.name,
-        weight: view.weight,
-        limit: view.limit,
+        weight,
+        limit: amounts(view.limit, "limit")?,
         notify: notify::from_proto(view.notify)?,
     };
-    Ok(TenantInTree {
-        spec,
-        parent: view.parent,
-        policy: policy_from_proto(view.policy.unwrap_or_default())?,
-    })
+    let policy = policy_from_proto(view.policy.unwrap_or_default(), weight_thousandths)?;
+    Ok(TenantInTree { spec, parent: view.parent, policy })
 }
 
-fn policy_from_proto(policy: v1::TenantPolicy) -> Result<TenantPolicy, Error> {
+/// Splits a valid weight into its whole part and its thousandths.
+fn split_weight(weight: f64) -> Option<(u32, u32)> {
+    let decimal = format!("{weight:.3}");
+    let is_exact = decimal.parse::<f64>() == Ok(weight);
+    if !is_exact || !(0.001..=f64::from(u32::MAX)).contains(&weight) {
+        return None;
+    }
+
+    let (whole, thousandths) = decimal.split_once('.')?;
+    Some((whole.parse().ok()?, thousandths.parse().ok()?))
+}
+
+fn policy_from_proto(policy: v1::TenantPolicy, weight_thousandths: u32) -> Result<TenantPolicy, Error> {
     check_range(
         policy.submissions_per_second.unwrap_or(1).into(),
         1,
@@ -104,7 +160,7 @@ fn policy_from_proto(policy: v1::TenantPolicy) -> Result<TenantPolicy, Error> {
         running_max: policy.max_running,
         queued_max: policy.max_queued,
         submissions_per_second: policy.submissions_per_second,
-        weight_thousandths: narrow(policy.weight_thousandths, 999, "weight_thousandths")?,
+        weight_thousandths,
         memory_overcommit: policy.memory_overcommit,
     })
 }
@@ -122,14 +178,6 @@ fn amounts(amounts: NamedResources, field: &str) -> Result<NamedResources, Error
     Ok(amounts)
 }
 
-pub fn in_tree_to_proto(tenant: &TenantInTree) -> v1::TenantInTree {
-    v1::TenantInTree {
-        spec: Some(to_proto(&tenant.spec)),
-        parent: tenant.parent.clone(),
-        policy: Some(policy_to_proto(&tenant.policy)),
-    }
-}
-
 pub fn policy_to_proto(policy: &TenantPolicy) -> v1::TenantPolicy {
     v1::TenantPolicy {
         guarantee: policy.guarantee.clone(),
@@ -138,7 +186,6 @@ pub fn policy_to_proto(policy: &TenantPolicy) -> v1::TenantPolicy {
         max_running: policy.running_max,
         max_queued: policy.queued_max,
         submissions_per_second: policy.submissions_per_second,
-        weight_thousandths: policy.weight_thousandths,
         memory_overcommit: policy.memory_overcommit,
     }
 }

@@ -4,10 +4,9 @@ use berth_types::command::TokenSpec;
 use berth_types::id::TokenHash;
 use berth_types::model::{JoinTerms, Role};
 use berth_types::name::NameKind;
-use berth_types::time::Millis;
 
 use super::field::check_name;
-use super::{Error, ErrorKind, ProtoEnum, binding};
+use super::{Error, ErrorKind, ProtoEnum, binding, optional_duration};
 use crate::v1;
 
 /// Validates and converts a request to create a token.
@@ -24,7 +23,7 @@ pub fn from_proto(token: v1::CreateTokenRequest) -> Result<TokenSpec, Error> {
         tenant: token.tenant,
         name: token.name,
         hash,
-        lifetime: token.lifetime_ms.map(Millis),
+        lifetime: optional_duration(token.lifetime, "lifetime")?,
         join,
         parent: None,
         user: None,

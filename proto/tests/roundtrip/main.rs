@@ -4,3 +4,4 @@ mod malformed;
 mod messages;
 mod specs;
 mod strategies;
+mod updates;

@@ -1,6 +1,6 @@
 use berth_proto::convert::status::from_invalid;
 use berth_proto::convert::{Error, ErrorKind, job_spec};
-use berth_proto::v1;
+use berth_proto::{time, v1};
 use berth_types::code::Code;
 use berth_types::encoding::stored;
 use berth_types::fixtures;
@@ -25,13 +25,7 @@ fn task(name: &str, after: Vec<u32>) -> v1::TaskSpec {
         program: Some(v1::task_spec::Program::Exec(v1::ExecProgram {
             command: vec!["/bin/true".to_owned()],
         })),
-        retry: Some(v1::Retry {
-            max_attempts: 1,
-            initial_ms: 1,
-            factor_milli: 1000,
-            max_ms: 1,
-            ..v1::Retry::default()
-        }),
+        retry: Some(v1::Retry { max_attempts: Some(1), factor_milli: Some(1000), ..v1::Retry::default() }),
         on_disconnect: Some(v1::OnDisconnect {
             policy: Some(v1::on_disconnect::Policy::Replace(v1::Replace {})),
         }),
@@ -63,19 +57,19 @@ fn error_path(change: impl FnOnce(&mut v1::JobSpec)) -> String {
 fn errors_include_field_path() {
     assert!(checked(|_| {}).is_ok());
     assert_eq!(error_path(|spec| spec.tenant = "../acme".to_owned()), "tenant");
-    assert_eq!(error_path(|spec| spec.priority = 101), "priority");
-    assert_eq!(error_path(|spec| spec.kind = 0), "kind");
+    assert_eq!(error_path(|spec| spec.priority = Some(101)), "priority");
+    assert_eq!(error_path(|spec| spec.kind = 99), "kind");
     assert_eq!(error_path(|spec| spec.tasks.clear()), "tasks");
     assert_eq!(error_path(|spec| spec.tasks[2].name = "split".to_owned()), "tasks[2].name");
     assert_eq!(
-        error_path(|spec| spec.tasks[1].retry.as_mut().unwrap().factor_milli = 1),
+        error_path(|spec| spec.tasks[1].retry.as_mut().unwrap().factor_milli = Some(1)),
         "tasks[1].retry.backoff.factor"
     );
-    assert_eq!(error_path(|spec| spec.tasks[1].timeout_ms = Some(u64::MAX)), "tasks[1].timeout");
+    assert_eq!(error_path(|spec| spec.tasks[1].timeout = Some(time::duration(u64::MAX))), "tasks[1].timeout");
     let too_frequent = |spec: &mut v1::JobSpec| {
         let mut schedule = job_spec::schedule_to_proto(&fixtures::every(Millis(1000), Overlap::Skip));
         let when = schedule.when.as_mut().unwrap();
-        when.patterns[0].pattern = Some(v1::pattern::Pattern::EveryMs(10));
+        when.patterns[0].pattern = Some(v1::pattern::Pattern::Every(time::duration(10)));
         spec.schedule = Some(schedule);
     };
     assert_eq!(error_path(too_frequent), "schedule.every");
@@ -110,18 +104,18 @@ fn spec_size_is_limited_to_one_log_entry() {
 fn rejects_what_the_parser_rejects() {
     let path_in_task = |change: &dyn Fn(&mut v1::TaskSpec)| error_path(|spec| change(&mut spec.tasks[0]));
     let env = |name: &str| vec![v1::EnvTemplate { name: name.to_owned(), value: String::new() }];
-    let stop_after = Some(v1::on_disconnect::Policy::StopAfterMs(4_999));
+    let stop_after = Some(v1::on_disconnect::Policy::StopAfter(time::duration(4_999)));
     let container =
         v1::ContainerProgram { image: "a".into(), work_dir: "/proc/1".into(), ..Default::default() };
     let keep_user = v1::SecurityOptions { user: Some(u32::MAX), ..Default::default() };
-    assert!(checked(|spec| spec.tasks[0].stop_grace_ms = 3_600_000).is_ok());
+    assert!(checked(|spec| spec.tasks[0].stop_grace = Some(time::duration(3_600_000))).is_ok());
     let paths = [
-        path_in_task(&|task| task.stop_grace_ms = 3_600_001),
+        path_in_task(&|task| task.stop_grace = Some(time::duration(3_600_001))),
         path_in_task(&|task| task.on_disconnect = Some(v1::OnDisconnect { policy: stop_after })),
         path_in_task(&|task| task.env = env("BERTH_RUN_DIR")),
         path_in_task(&|task| task.env = env("A\nB")),
         path_in_task(&|task| task.resources = [("memory".to_owned(), 0)].into()),
-        path_in_task(&|task| task.retry.as_mut().unwrap().max_attempts = u32::MAX),
+        path_in_task(&|task| task.retry.as_mut().unwrap().max_attempts = Some(u32::MAX)),
         path_in_task(&|task| task.program = Some(v1::task_spec::Program::Container(container.clone()))),
         path_in_task(&|task| task.security = Some(keep_user.clone())),
     ];
@@ -139,6 +133,22 @@ fn rejects_what_the_parser_rejects() {
 fn task_without_requests_gets_the_defaults() {
     let resources = checked(|_| {}).unwrap().tasks.remove(0).resources;
     assert_eq!(resources, [("cpu".to_owned(), 100), ("memory".to_owned(), 256 << 20)].into());
+}
+
+#[test]
+fn only_unset_fields_get_defaults() {
+    let unset = checked(|spec| spec.kind = 0).unwrap();
+    assert_eq!(unset.priority, 50);
+    assert_ne!(unset.tasks[0].runtime.stop_grace, Millis(0));
+
+    let zero = checked(|spec| {
+        spec.priority = Some(0);
+        spec.tasks[0].stop_grace = Some(time::duration(0));
+    });
+    let zero = zero.unwrap();
+    assert_eq!((zero.priority, zero.tasks[0].runtime.stop_grace), (0, Millis(0)));
+
+    assert_eq!(error_path(|spec| spec.tasks[0].trigger_rule = 99), "tasks[0].trigger_rule");
 }
 
 #[test]

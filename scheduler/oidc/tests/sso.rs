@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::{env, fs};
 
-use berth_client::{Client, Credentials, Error, SsoRedirect};
+use berth_client::{Client, Error, SsoRedirect, time};
 use berth_daemon::metrics::{Health, Registry};
 use berth_daemon::tasks::Tasks;
 use berth_oidc::Provider;
@@ -16,6 +16,7 @@ use berth_scheduler::auth::Role;
 use berth_scheduler::auth::sso::{self, GroupRule, IdentityProvider as _, Proof};
 use berth_scheduler::config::{self, Bootstrap};
 use berth_scheduler::server::Server;
+use berth_tls::Credentials;
 use berth_types::time::Millis;
 use openidconnect::url::Url;
 use tempfile::TempDir;
@@ -157,6 +158,7 @@ fn server_config(issuer: &Issuer) -> config::Config {
         peer_listen: "127.0.0.1:0".parse().unwrap(),
         insecure: false,
         init_tls: false,
+        grpc_certificate: None,
         bootstrap: Bootstrap::Standalone { cluster: "test".into() },
         leader: Default::default(),
         raft: berth_raft::config::Settings::default(),
@@ -201,7 +203,9 @@ async fn groups_decide_access_and_the_audit_log_names_the_user() {
     let olga = sign_in("olga", "").await.unwrap();
     let tokens = olga.tokens("").await.unwrap();
     assert_eq!(tokens.len(), 2);
-    assert!(tokens.iter().all(|token| token.expires_ms == Some(token.created_ms + LIFETIME.0)));
+    for token in &tokens {
+        assert_eq!(time::timestamp_ms(token.expires_at), time::timestamp_ms(token.created_at) + LIFETIME.0);
+    }
     let events = olga.audit_events("default", 0).collect().await.unwrap();
     let events = events.iter().filter(|event| event.by == caller.subject && event.from == "127.0.0.1");
     let actions: Vec<_> =

@@ -13,9 +13,8 @@ use berth_tls::Credentials;
 use berth_types::command::Command;
 use berth_types::command::reply::Reply;
 use berth_types::id::{RequestId, TokenHash};
-use berth_types::model::AuditEvent;
+use berth_types::model::{AuditEvent, DEFAULT_TENANT};
 use futures_util::future::BoxFuture;
-use ring::digest::{SHA256, digest};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
@@ -23,7 +22,7 @@ use tracing::Span;
 use tracing::field::display;
 
 use super::tasks::broker::ExecBroker;
-use super::{UsageStore, error_status, failed, missing_from};
+use super::{UsageStore, error_status, failed, fill_if_empty, hash_to_key, missing_from};
 use crate::auth::known_agents::KnownAgents;
 use crate::auth::sso::{SignIn, Sso};
 use crate::auth::vault::Vault;
@@ -59,10 +58,27 @@ impl Authorizer {
         request: Request<T>,
         resource: impl for<'r> FnOnce(&'r T) -> Resource<'r>,
     ) -> Result<(Authorized<'_>, T), Status> {
+        let admitted = self.check(&request, resource(request.get_ref()))?;
+        Ok((admitted, request.into_inner()))
+    }
+
+    /// Admits a request that acts in one tenant, which defaults to the caller's.
+    pub(super) fn admit_in_tenant<T>(
+        &self,
+        mut request: Request<T>,
+        tenant: fn(&mut T) -> &mut String,
+    ) -> Result<(Authorized<'_>, T), Status> {
+        fill_tenant(&mut request, tenant);
+
+        let name = tenant(request.get_mut()).clone();
+        let admitted = self.check(&request, Resource::Tenant(&name))?;
+        Ok((admitted, request.into_inner()))
+    }
+
+    fn check<T>(&self, request: &Request<T>, resource: Resource<'_>) -> Result<Authorized<'_>, Status> {
         let access = request.extensions().get::<Access>();
         let access = access
             .ok_or_else(|| error_status(ErrorCode::Internal, "the request bypassed the auth middleware"))?;
-        let resource = resource(request.get_ref());
         let span = Span::current();
         if let Resource::Tenant(tenant) = resource {
             span.record("tenant", tenant);
@@ -71,7 +87,7 @@ impl Authorizer {
             .authorize(resource)
             .map_err(|denied| error_status(ErrorCode::Denied, denied.to_string()))?;
         span.record("caller", &grant.caller().subject);
-        Ok((Authorized { server: &self.0, grant, deadlines: Deadlines::from_now() }, request.into_inner()))
+        Ok(Authorized { server: &self.0, grant, deadlines: Deadlines::from_now() })
     }
 
     /// Returns the single sign-on subsystem, which requests use before they are authorized.
@@ -103,6 +119,13 @@ impl Authorizer {
             .filter(|_| is_signed(&self.0))?;
         Some(Authorized { server: &self.0, grant, deadlines: Deadlines::from_now() })
     }
+}
+
+/// Sets a request's empty tenant field to the caller's tenant, or to the default tenant for a cluster-wide caller.
+pub(super) fn fill_tenant<T>(request: &mut Request<T>, tenant: fn(&mut T) -> &mut String) {
+    let own = request.extensions().get::<Access>().and_then(|access| access.caller().scope.top());
+    let default = own.unwrap_or(DEFAULT_TENANT).to_owned();
+    fill_if_empty(tenant(request.get_mut()), &default);
 }
 
 /// The context of an authorized request.
@@ -212,8 +235,7 @@ impl Authorized<'_> {
     /// space, so that it cannot block another's requests by using their keys first.
     pub(super) fn scoped_key(&self, key: RequestId) -> RequestId {
         let Some(tenant) = self.caller_scope().top() else { return key };
-        let hash = digest(&SHA256, &[key.0.to_be_bytes().as_slice(), tenant.as_bytes()].concat());
-        RequestId(u128::from_be_bytes(*hash.as_ref().first_chunk().expect("a SHA-256 hash has 32 bytes")))
+        hash_to_key(&[key.0.to_be_bytes().as_slice(), tenant.as_bytes()].concat())
     }
 
     /// Proposes a command on behalf of the caller and waits for its reply.

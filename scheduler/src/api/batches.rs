@@ -2,8 +2,9 @@
 
 mod backfill;
 
+use berth_proto::convert::ProtoEnum;
 use berth_proto::v1::batches_server::Batches;
-use berth_proto::v1::{self, BackfillMode, ErrorCode};
+use berth_proto::v1::{self, BackfillMode, BatchKind, ErrorCode};
 use berth_state::State;
 use berth_state::lineage::RepairPlan;
 use berth_types::command::reply::{Rejection, Reply};
@@ -12,11 +13,14 @@ use berth_types::id::RequestId;
 use berth_types::model::{Batch, PARALLEL_DEFAULT, TenantScope};
 use tonic::{Request, Response, Status};
 
-use super::authorize::Authorized;
+use super::authorize::{Authorized, fill_tenant};
 use super::jobs::find_job;
 use super::lineage::rejection_status;
 use super::render::{self, can_see_dataset};
-use super::{Api, allowed_tenants, can_see_tenant, error_status, invalid, parse_idempotency_key, unexpected};
+use super::{
+    Api, allowed_tenants, can_see_tenant, error_status, key_or_random, malformed, pagination, parse_enum,
+    parse_idempotency_key, unexpected,
+};
 use crate::auth::{Resource, Scope};
 use crate::raft_log::views::View;
 
@@ -25,8 +29,9 @@ type BatchResult = Result<Response<v1::BatchReply>, Status>;
 #[tonic::async_trait]
 impl Batches for Api {
     async fn backfill(&self, request: Request<v1::BackfillRequest>) -> BatchResult {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
-        let key = required_key(&request.idempotency_key)?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
+        let key = key_or_random(&request.idempotency_key)?;
+        let mode: BackfillMode = parse_enum(request.mode, "mode")?;
         let view = admitted.read(false).await?;
         let job = find_job(&view.state, admitted.scope(), &request.job)?;
         if let Some(id) =
@@ -37,7 +42,7 @@ impl Batches for Api {
         let selection = backfill::select(&view.state, job, &request, admitted.server.log.time().time)?;
         let note = selection.note();
         let command = BackfillRequest {
-            rerun: request.mode() == BackfillMode::All,
+            rerun: mode == BackfillMode::All,
             tenant: request.tenant,
             job: request.job,
             logical_dates: selection.dates,
@@ -56,8 +61,8 @@ impl Batches for Api {
     }
 
     async fn repair(&self, request: Request<v1::RepairRequest>) -> BatchResult {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
-        let key = required_key(&request.idempotency_key)?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
+        let key = key_or_random(&request.idempotency_key)?;
         let scope = allowed_tenants(admitted.caller_scope(), &admitted.read(false).await?.state)?;
         let v1::RepairRequest { tenant, job, window: text, only_stale, max_parallel, .. } = request;
         let request = repair_request(WindowSelector { tenant, job, text }, only_stale, max_parallel, scope);
@@ -65,7 +70,7 @@ impl Batches for Api {
     }
 
     async fn plan_repair(&self, request: Request<v1::PlanRepairRequest>) -> BatchResult {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let view = admitted.read(request.stale_ok).await?;
         let scope = admitted.caller_scope().clone();
         let v1::PlanRepairRequest { tenant, job, window: text, only_stale, max_parallel, .. } = request;
@@ -83,36 +88,39 @@ impl Batches for Api {
 
     async fn list(
         &self,
-        request: Request<v1::ListBatchesRequest>,
+        mut request: Request<v1::ListBatchesRequest>,
     ) -> Result<Response<v1::ListBatchesReply>, Status> {
+        if !request.get_ref().job.is_empty() {
+            fill_tenant(&mut request, |request| &mut request.tenant);
+        }
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
-        let v1::ListBatchesRequest { tenant, job, kind, stale_ok } = request;
-        if !["", "backfill", "repair"].contains(&kind.as_str()) {
-            return Err(invalid("kind", "must be `backfill` or `repair`"));
-        }
-        if tenant.is_empty() && !job.is_empty() {
-            return Err(invalid("tenant", "must be set with a job name"));
-        }
+        let v1::ListBatchesRequest { tenant, job, kind, stale_ok, page_size, page_token } = request;
+        let kind: BatchKind = parse_enum(kind, "kind")?;
+        let newest = pagination::parse_token(&page_token)?.unwrap_or(u64::MAX);
         let view = admitted.read(stale_ok).await?;
         let scope = admitted.scope().clone();
         let state = &view.state;
-        let batches = state.tables().batches().iter().rev().filter(|(_, batch)| {
+        let batches = state.tables().batches().range(..=newest).rev().filter(|(_, batch)| {
             can_see_tenant(&scope, state, batch.tenant)
                 && (job.is_empty() || (batch.job == job && state.tenant(batch.tenant).name == tenant))
-                && (kind.is_empty() || batch.work.as_str() == kind)
+                && (kind == BatchKind::Unspecified || render::batch_kind(batch) == kind)
         });
-        let batches: Vec<_> = batches.map(|(id, batch)| render::batch_summary(state, *id, batch)).collect();
+        let (batches, next_page_token) = pagination::paginate(
+            batches,
+            pagination::size(page_size),
+            |(id, batch)| render::batch_summary(state, **id, batch),
+            |(id, _)| id.to_string(),
+        );
         // Batches outlive their job, so an unknown job is an error only if it has none.
-        if batches.is_empty() && !job.is_empty() {
+        if batches.is_empty() && page_token.is_empty() && !job.is_empty() {
             find_job(state, &scope, &job)?;
         }
-        Ok(Response::new(v1::ListBatchesReply { batches, as_of_index: view.applied.index }))
+        Ok(Response::new(v1::ListBatchesReply { batches, next_page_token, as_of_index: view.applied.index }))
     }
 
     async fn control(&self, request: Request<v1::ControlBatchRequest>) -> BatchResult {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
-        let action = BatchAction::ALL.into_iter().find(|action| action.as_str() == request.action);
-        let action = action.ok_or_else(|| invalid("action", "must be `pause`, `resume` or `cancel`"))?;
+        let action = BatchAction::from_proto(request.action, "action").map_err(malformed)?;
         let view = admitted.read(false).await?;
         let id = request.id;
         let batch = find_batch(&view.state, admitted.scope(), id)?;
@@ -146,10 +154,6 @@ fn batch_reply(admitted: &Authorized<'_>, view: &View, id: u64) -> BatchResult {
 
 fn reply(view: &View, batch: v1::BatchView) -> Response<v1::BatchReply> {
     Response::new(v1::BatchReply { batch: Some(batch), index: view.applied.index })
-}
-
-fn required_key(bytes: &[u8]) -> Result<RequestId, Status> {
-    parse_idempotency_key(bytes)?.ok_or_else(|| invalid("idempotency_key", "missing"))
 }
 
 fn repair_request(

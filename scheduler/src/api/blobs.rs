@@ -170,7 +170,7 @@ impl Blobs for Api {
         &self,
         request: Request<v1::ReserveBlobsRequest>,
     ) -> Result<Response<v1::MissingBlobs>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let blobs = TenantBlobs::of_tenant(admitted, &request.tenant).await?;
         blobs.reserve(&request.blobs).await.map(Response::new)
     }
@@ -179,7 +179,7 @@ impl Blobs for Api {
         &self,
         request: Request<v1::WriteBlobsRequest>,
     ) -> Result<Response<v1::WriteBlobsReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let blobs = TenantBlobs::of_tenant(admitted, &request.tenant).await?;
         blobs.write(request.parts).await.map(Response::new)
     }
@@ -188,7 +188,7 @@ impl Blobs for Api {
         &self,
         request: Request<v1::CommitBlobsRequest>,
     ) -> Result<Response<v1::MissingBlobs>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let blobs = TenantBlobs::of_tenant(admitted, &request.tenant).await?;
         let manifest = match request.manifest.as_str() {
             "" => None,
@@ -201,7 +201,7 @@ impl Blobs for Api {
         &self,
         request: Request<v1::ReadBlobRequest>,
     ) -> Result<Response<v1::ReadBlobReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let TenantBlobs { admitted, view, tenant, .. } =
             TenantBlobs::of_tenant(admitted, &request.tenant).await?;
         let digest = convert::digest_from_proto(&request.digest, "digest").map_err(malformed)?;

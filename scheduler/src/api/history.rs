@@ -5,6 +5,8 @@ mod sampler;
 mod series;
 mod store;
 
+use berth_proto::convert::optional_duration;
+use berth_proto::time;
 use berth_proto::v1::history_server::History;
 use berth_proto::v1::{self, ErrorCode};
 use berth_types::time::Millis;
@@ -15,7 +17,7 @@ use super::jobs::find_job;
 use super::logs::find_attempt;
 use super::runs::list::Cursor;
 use super::services::find_service;
-use super::{Api, error_status, find_tenant, invalid, pagination, require_leader};
+use super::{Api, error_status, find_tenant, invalid, malformed, pagination, require_leader};
 use crate::auth::Resource;
 use store::{Owner, RETENTION};
 
@@ -30,11 +32,10 @@ impl History for Api {
         &self,
         request: Request<v1::GetGridRequest>,
     ) -> Result<Response<v1::GetGridReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let view = admitted.read(request.stale_ok).await?;
         let job = find_job(&view.state, admitted.scope(), &request.job)?;
-        let cursor = Cursor::from_token(&request.page_token)
-            .ok_or_else(|| invalid("page_token", "must be the token returned with the previous page"))?;
+        let cursor = Cursor::from_token(&request.page_token).ok_or_else(pagination::invalid_token)?;
         let page = grid::page(&view.state, job, cursor, pagination::size(request.page_size), grid::CELLS_MAX);
         Ok(Response::new(v1::GetGridReply { as_of_index: view.applied.index, ..page }))
     }
@@ -60,11 +61,11 @@ impl History for Api {
         &self,
         request: Request<v1::GetServiceUsageRequest>,
     ) -> Result<Response<v1::UsageHistory>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         require_leader(&admitted.server.log).await?;
         let state = &admitted.read(false).await?.state;
         let owner = Owner::Service(find_service(state, admitted.scope(), &request.name)?.job);
-        usage_history(&admitted, owner, request.period_ms, sampler::allocation(state, owner))
+        usage_history(&admitted, owner, request.period, sampler::allocation(state, owner))
     }
 
     async fn get_node_usage(
@@ -76,7 +77,7 @@ impl History for Api {
         let state = &admitted.read(false).await?.state;
         let unknown = || error_status(ErrorCode::UnknownNode, format!("node `{}` not found", request.name));
         let owner = Owner::Node(state.node_named(&request.name).ok_or_else(unknown)?);
-        usage_history(&admitted, owner, request.period_ms, sampler::allocation(state, owner))
+        usage_history(&admitted, owner, request.period, sampler::allocation(state, owner))
     }
 
     async fn get_tenant_usage(
@@ -87,19 +88,22 @@ impl History for Api {
         require_leader(&admitted.server.log).await?;
         let state = &admitted.read(false).await?.state;
         let owner = Owner::Tenant(find_tenant(state, &request.name)?);
-        usage_history(&admitted, owner, request.period_ms, sampler::allocation(state, owner))
+        usage_history(&admitted, owner, request.period, sampler::allocation(state, owner))
     }
 }
 
 fn usage_history(
     admitted: &Authorized<'_>,
     owner: Owner,
-    period_ms: u64,
+    period: Option<time::Duration>,
     current: v1::UsageSample,
 ) -> Result<Response<v1::UsageHistory>, Status> {
-    let period = if period_ms == 0 { PERIOD_DEFAULT } else { Millis(period_ms) };
+    let period = match optional_duration(period, "period").map_err(malformed)? {
+        None | Some(Millis(0)) => PERIOD_DEFAULT,
+        Some(period) => period,
+    };
     if period > RETENTION {
-        return Err(invalid("period_ms", "must be at most 7 days"));
+        return Err(invalid("period", "must be at most 7 days"));
     }
     let history = admitted.server.usage.lock().of_owner(owner, period);
     Ok(Response::new(v1::UsageHistory { current: Some(current), ..history }))

@@ -9,8 +9,8 @@ mod versions;
 use std::sync::Arc;
 
 use berth_calendar::SearchBudget;
-use berth_proto::convert::job_spec;
 use berth_proto::convert::status::from_invalid;
+use berth_proto::convert::{job_spec, optional_timestamp};
 use berth_proto::v1::jobs_server::Jobs;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
@@ -19,13 +19,13 @@ use berth_types::command::reply::Reply;
 use berth_types::command::{Command, PauseRequest, Submit};
 use berth_types::id::JobHandle;
 use berth_types::job_spec::JobSpec;
-use berth_types::time::Timestamp;
 use tonic::{Request, Response, Status};
 
-use super::authorize::Authorized;
+use super::authorize::{Authorized, fill_tenant};
 use super::lineage::facts;
 use super::{
-    Api, error_status, failed, find_tenant, invalid, malformed, parse_idempotency_key, render, unexpected,
+    Api, error_status, failed, fill_if_empty, find_tenant, invalid, key_or_random, malformed,
+    parse_idempotency_key, render, unexpected,
 };
 use crate::auth::{Resource, Scope};
 use crate::notifier;
@@ -41,8 +41,22 @@ pub(super) const NOTE_BYTES_MAX: usize = 1_000;
 
 #[tonic::async_trait]
 impl Jobs for Api {
-    async fn submit(&self, request: Request<v1::SubmitRequest>) -> Result<Response<v1::SubmitReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+    async fn submit(
+        &self,
+        mut request: Request<v1::SubmitRequest>,
+    ) -> Result<Response<v1::SubmitReply>, Status> {
+        // The request and its spec both name the job, and either is enough.
+        if let v1::SubmitRequest { tenant, job, spec: Some(spec), .. } = request.get_mut() {
+            fill_if_empty(tenant, &spec.tenant);
+            fill_if_empty(job, &spec.name);
+        }
+
+        let (admitted, mut request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
+        if let Some(spec) = &mut request.spec {
+            fill_if_empty(&mut spec.tenant, &request.tenant);
+            fill_if_empty(&mut spec.name, &request.job);
+        }
+
         submit(&admitted, request).await
     }
 
@@ -50,7 +64,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::RollbackJobRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let v1::RollbackJobRequest { tenant, job, version, idempotency_key } = request;
         let spec = {
             let view = admitted.read(false).await?;
@@ -80,7 +94,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::ListJobVersionsRequest>,
     ) -> Result<Response<v1::ListJobVersionsReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let view = admitted.read(request.stale_ok).await?;
         let versions = versions::list(&view.state, find_job(&view.state, admitted.scope(), &request.job)?);
         Ok(Response::new(v1::ListJobVersionsReply { versions, as_of_index: view.applied.index }))
@@ -90,7 +104,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::GetJobVersionRequest>,
     ) -> Result<Response<v1::GetJobVersionReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let view = admitted.read(request.stale_ok).await?;
         let handle = find_job(&view.state, admitted.scope(), &request.job)?;
         let spec = Some(job_spec::to_proto(&versions::find_spec(&view.state, handle, request.version)?));
@@ -99,8 +113,11 @@ impl Jobs for Api {
 
     async fn validate(
         &self,
-        request: Request<v1::ValidateRequest>,
+        mut request: Request<v1::ValidateRequest>,
     ) -> Result<Response<v1::ValidateReply>, Status> {
+        if request.get_ref().spec.is_some() {
+            fill_tenant(&mut request, |request| &mut request.spec.get_or_insert_default().tenant);
+        }
         let (admitted, request) = self.auth.admit(request, |request| {
             Resource::Tenant(request.spec.as_ref().map_or("", |spec| spec.tenant.as_str()))
         })?;
@@ -129,13 +146,17 @@ impl Jobs for Api {
         Ok(Response::new(v1::ValidateReply { violations, changes, as_of_index }))
     }
 
-    async fn parse(&self, request: Request<v1::ParseRequest>) -> Result<Response<v1::ParseReply>, Status> {
+    async fn parse(
+        &self,
+        mut request: Request<v1::ParseRequest>,
+    ) -> Result<Response<v1::ParseReply>, Status> {
+        fill_tenant(&mut request, |request| &mut request.tenant);
         let (_, request) = self.auth.admit(request, |_| Resource::Visible)?;
         spec_text::parse(&self.parsing, request).map(Response::new)
     }
 
     async fn stop(&self, request: Request<v1::StopJobRequest>) -> Result<Response<v1::StopJobReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let command = Command::StopJob { tenant: request.tenant, job: request.job };
         let (index, _) = admitted.write(key, command).await?;
@@ -146,17 +167,10 @@ impl Jobs for Api {
         &self,
         request: Request<v1::PauseJobRequest>,
     ) -> Result<Response<v1::PauseJobReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
-        let pause = request.pause.map(|pause| {
-            if pause.note.len() <= NOTE_BYTES_MAX {
-                Ok(PauseRequest { note: pause.note, until: pause.until_ms.map(Timestamp) })
-            } else {
-                Err(invalid("pause.note", "must be at most 1,000 bytes"))
-            }
-        });
-        let command =
-            Command::PauseJob { tenant: request.tenant, job: request.job, pause: pause.transpose()? };
+        let pause = parse_pause(request.pause, request.resume)?;
+        let command = Command::PauseJob { tenant: request.tenant, job: request.job, pause };
         let (index, _) = admitted.write(key, command).await?;
         Ok(Response::new(v1::PauseJobReply { index }))
     }
@@ -165,7 +179,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::DeleteJobRequest>,
     ) -> Result<Response<v1::DeleteJobReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let command = Command::DeleteJob { tenant: request.tenant, job: request.job };
         let (index, _) = admitted.write(key, command).await?;
@@ -173,7 +187,7 @@ impl Jobs for Api {
     }
 
     async fn get(&self, request: Request<v1::GetJobRequest>) -> Result<Response<v1::GetJobReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let view = admitted.read(request.stale_ok).await?;
         let handle = find_job(&view.state, admitted.scope(), &request.job)?;
         let clamp = |requested: u32, max: usize| usize::try_from(requested).unwrap_or(max).min(max);
@@ -181,7 +195,7 @@ impl Jobs for Api {
         let mut job = render::job(&view.state, handle, runs, request.with_spec, &mut SearchBudget::default());
         job.outcomes = render::outcomes(&view.state, handle, clamp(request.outcomes, OUTCOMES_MAX));
         job.batches = render::latest_batches(&view.state, handle);
-        job.next_ms = render::next_scheduled_times(&view.state, handle);
+        job.next_times = render::next_scheduled_times(&view.state, handle);
         job.upstream_failures = dates::upstream_failures(&view.state, handle);
         if job.is_template {
             job.active_runs = instances::active_runs(&view.state, handle);
@@ -195,7 +209,7 @@ impl Jobs for Api {
         &self,
         request: Request<v1::ListJobInstancesRequest>,
     ) -> Result<Response<v1::ListJobInstancesReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let view = admitted.read(request.stale_ok).await?;
         let template = find_job(&view.state, admitted.scope(), &request.job)?;
         if !view.state.is_template(template) {
@@ -226,8 +240,7 @@ async fn submit(
     admitted: &Authorized<'_>,
     request: v1::SubmitRequest,
 ) -> Result<Response<v1::SubmitReply>, Status> {
-    let key = parse_idempotency_key(&request.idempotency_key)?
-        .ok_or_else(|| invalid("idempotency_key", "missing"))?;
+    let key = key_or_random(&request.idempotency_key)?;
     let spec = request.spec.map(job_spec::from_client).transpose();
     let spec = spec.map_err(|error| malformed(error.in_field("spec")))?;
     if spec.is_none() && !request.start {
@@ -295,6 +308,24 @@ async fn submit(
         }
         (_, other) => Err(unexpected(&other)),
     }
+}
+
+/// Returns the requested pause, which is indefinite by default, or `None` to resume the job.
+fn parse_pause(pause: Option<v1::Pause>, resume: bool) -> Result<Option<PauseRequest>, Status> {
+    if resume && pause.is_some() {
+        return Err(invalid("resume", "cannot be set with `pause`"));
+    }
+    if resume {
+        return Ok(None);
+    }
+
+    let pause = pause.unwrap_or_default();
+    if pause.note.len() > NOTE_BYTES_MAX {
+        return Err(invalid("pause.note", "must be at most 1,000 bytes"));
+    }
+
+    let until = optional_timestamp(pause.until, "pause.until").map_err(malformed)?;
+    Ok(Some(PauseRequest { note: pause.note, until }))
 }
 
 /// Finds a job by name in the topmost tenant of `scope`.

@@ -15,9 +15,10 @@ use berth_types::model::Run;
 use berth_types::time::Timestamp;
 use tonic::{Request, Response, Status};
 
+use super::authorize::fill_tenant;
 use super::render::{self, can_see_dataset};
 use super::runs::list::{FoundRun, find_run_by_prefix};
-use super::{Api, error_status, failed, parse_idempotency_key};
+use super::{Api, error_status, failed, pagination, parse_idempotency_key};
 use crate::auth::{Resource, Scope};
 
 #[tonic::async_trait]
@@ -30,15 +31,35 @@ impl Lineage for Api {
         let view = admitted.read(request.stale_ok).await?;
         let scope = admitted.scope().clone();
         let state = &view.state;
-        let datasets = state.with_upstream(visible_datasets(state, &scope).into_iter()).into_iter();
-        let datasets = datasets.filter(|dataset| {
+        let mut ordered = state.with_upstream(visible_datasets(state, &scope).into_iter());
+        ordered.retain(|dataset| {
             can_see_dataset(&scope, state, *dataset) && state.dataset(*dataset).job.is_some()
         });
-        let datasets = datasets.map(|dataset| render::dataset(state, dataset)).collect();
-        Ok(Response::new(v1::ListDatasetsReply { datasets, as_of_index: view.applied.index }))
+
+        let first = match pagination::parse_token(&request.page_token)?.map(DatasetHandle) {
+            Some(next) => {
+                ordered.iter().position(|dataset| *dataset == next).ok_or_else(pagination::invalid_token)?
+            }
+            None => 0,
+        };
+        let (datasets, next_page_token) = pagination::paginate(
+            ordered.into_iter().skip(first),
+            pagination::size(request.page_size),
+            |dataset| render::dataset(state, *dataset),
+            |dataset| dataset.0.to_string(),
+        );
+        Ok(Response::new(v1::ListDatasetsReply {
+            datasets,
+            next_page_token,
+            as_of_index: view.applied.index,
+        }))
     }
 
-    async fn trace(&self, request: Request<v1::TraceRequest>) -> Result<Response<v1::TraceReply>, Status> {
+    async fn trace(
+        &self,
+        mut request: Request<v1::TraceRequest>,
+    ) -> Result<Response<v1::TraceReply>, Status> {
+        fill_tenant(&mut request, |request| &mut request.tenant);
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let scope = admitted.caller_scope().clone();
@@ -54,7 +75,7 @@ impl Lineage for Api {
     }
 
     async fn accept(&self, request: Request<v1::AcceptRequest>) -> Result<Response<v1::AcceptReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let windows = WindowSelector { tenant: request.tenant, job: request.job, text: request.window };
         let (index, _) = admitted
             .write(parse_idempotency_key(&request.idempotency_key)?, Command::Accept(windows))

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use berth_proto::agent::{self, log_error, log_frame, log_open};
 use berth_proto::convert::status::{detail, to_status};
+use berth_proto::time;
 use berth_proto::v1::logs_server::Logs;
 use berth_proto::v1::{self, ErrorCode, LogStream, log_chunk, read_logs_request};
 use berth_state::State;
@@ -20,7 +21,7 @@ use tonic::{Request, Response, Status};
 use super::runs::compacted::CompactedRun;
 use super::runs::find_steps;
 use super::runs::list::{FoundRun, find_run_by_prefix};
-use super::{Api, ReplyStream, Subsystems, error_status, invalid, require_leader};
+use super::{Api, ReplyStream, Subsystems, error_status, parse_enum, require_leader};
 use crate::auth::vault::Mask;
 use crate::auth::{Resource, Scope};
 use crate::logs::hub::{LogHub, LogReader};
@@ -43,12 +44,13 @@ impl Logs for Api {
         &self,
         request: Request<v1::ReadLogsRequest>,
     ) -> Result<Response<Self::ReadStream>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, mut request) =
+            self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let Subsystems { log, hub, task_logs, vault, .. } = admitted.server;
         // Nodes connect only to the leader.
         require_leader(log).await?;
-        if request.stream() == LogStream::Unspecified {
-            return Err(invalid("stream", "missing"));
+        if parse_enum::<LogStream>(request.stream, "stream")? == LogStream::Unspecified {
+            request.set_stream(LogStream::Both);
         }
         let view = admitted.read(false).await?;
         let found = find_run_by_prefix(&view.state, &request.run, admitted.scope())?;
@@ -88,7 +90,7 @@ fn too_many_secrets() -> Status {
     let message =
         "cannot read the log: the tenant's open log streams have too many secrets to mask; close some";
     let error = detail(ErrorCode::Overloaded, message);
-    to_status(&v1::ErrorDetail { retry_after_ms: Some(MASK_RETRY_MS), ..error })
+    to_status(&v1::ErrorDetail { retry_after: Some(time::duration(MASK_RETRY_MS)), ..error })
 }
 
 /// Reads a log from the attempt's node, which has the most recent output.
@@ -106,7 +108,7 @@ async fn read_from_node(
         Some(read_logs_request::From::TailBytes(_)) => StartPosition::After(lookbehind),
         // These reads start at a line boundary, and masked values never span lines, so no lookbehind is
         // needed.
-        Some(read_logs_request::From::TailLines(_) | read_logs_request::From::SinceMs(_)) | None => {
+        Some(read_logs_request::From::TailLines(_) | read_logs_request::From::Since(_)) | None => {
             StartPosition::At(0)
         }
     };
@@ -125,7 +127,7 @@ async fn read_from_node(
                 log_open::From::TailBytes(bytes.saturating_add(lookbehind))
             }
             read_logs_request::From::TailLines(lines) => log_open::From::TailLines(lines),
-            read_logs_request::From::SinceMs(ms) => log_open::From::SinceMs(ms),
+            read_logs_request::From::Since(since) => log_open::From::SinceMs(time::timestamp_ms(since)),
         }),
     };
     let mut reader = hub
@@ -247,9 +249,10 @@ fn relay(
 }
 
 fn frame_to_chunk(frame: agent::LogFrame, locator: &v1::LogLocator) -> Result<v1::LogChunk, Status> {
-    let chunk = |stream, offset, piece, written_ms| {
+    let chunk = |stream, offset, piece, written_ms: u64| {
+        let written_at = (written_ms > 0).then(|| time::timestamp(written_ms));
         let locator = Some(v1::LogLocator { stream, ..locator.clone() });
-        Ok(v1::LogChunk { locator, offset, piece: Some(piece), written_ms })
+        Ok(v1::LogChunk { locator, offset, piece: Some(piece), written_at })
     };
     match frame.message {
         Some(log_frame::Message::Data(data)) => {

@@ -3,14 +3,15 @@
 mod placement;
 mod pools;
 
-use berth_proto::convert::binding;
+use berth_proto::convert::{binding, optional_duration};
+use berth_proto::time;
 use berth_proto::v1::nodes_server::Nodes;
 use berth_proto::v1::{self, ErrorCode};
-use berth_types::command::{Command, DrainRequest, IdentityChange};
+use berth_types::command::{Command, DrainRequest, IdentityChange, UpdateMask};
 use berth_types::time::Millis;
 use tonic::{Request, Response, Status};
 
-use super::{Api, error_status, malformed, pagination, parse_idempotency_key, render};
+use super::{Api, error_status, invalid, malformed, pagination, parse_idempotency_key, render};
 use crate::auth::Resource;
 
 #[tonic::async_trait]
@@ -45,16 +46,15 @@ impl Nodes for Api {
     ) -> Result<Response<v1::DrainNodeReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
-        let stop_after = request.stop_after_ms.or(request.force.then_some(0)).map(Millis);
-        let drain_request = DrainRequest { stop_after, force: request.force };
+        let drain_request = parse_drain(request.stop_after, request.force)?;
         let command = if !request.cordon {
             Command::DrainNode { node: request.name, drain: Some(drain_request) }
-        } else if stop_after.is_none() {
+        } else if drain_request.stop_after.is_none() {
             Command::CordonNode { node: request.name }
         } else {
             return Err(error_status(
                 ErrorCode::Invalid,
-                "a cordon stops no tasks; omit `stop_after_ms` and `force`",
+                "a cordon stops no tasks; omit `stop_after` and `force`",
             ));
         };
         let (index, _) = admitted.write(key, command).await?;
@@ -110,10 +110,32 @@ impl Nodes for Api {
     ) -> Result<Response<v1::BindNodeReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
-        let binding = request.binding.map(binding::from_proto).transpose().map_err(malformed)?;
-        let command =
-            Command::ChangeIdentity { node: request.name, change: IdentityChange::Bind { binding } };
+        let command = Command::ChangeIdentity { node: request.name.clone(), change: parse_bind(request)? };
         let (index, _) = admitted.write(key, command).await?;
         Ok(Response::new(v1::BindNodeReply { index }))
     }
+}
+
+/// Parses the options of a drain. By default, a forced drain stops the tasks at once.
+pub(super) fn parse_drain(stop_after: Option<time::Duration>, force: bool) -> Result<DrainRequest, Status> {
+    let stop_after = optional_duration(stop_after, "stop_after").map_err(malformed)?;
+    Ok(DrainRequest { stop_after: stop_after.or(force.then_some(Millis(0))), force })
+}
+
+fn parse_bind(request: v1::BindNodeRequest) -> Result<IdentityChange, Status> {
+    let has_mask = request.update_mask.as_ref().is_some_and(|mask| !mask.paths.is_empty());
+    let is_update = has_mask || request.binding.is_some();
+    if request.clear && is_update {
+        return Err(invalid("clear", "cannot be set with `binding` or `update_mask`"));
+    }
+    if request.clear {
+        return Ok(IdentityChange::Bind { binding: None, mask: UpdateMask::all() });
+    }
+    if !is_update {
+        return Err(invalid("binding", "missing; to remove the binding, set `clear`"));
+    }
+
+    let values = request.binding.unwrap_or_default();
+    let (binding, mask) = binding::update_from_proto(values, request.update_mask).map_err(malformed)?;
+    Ok(IdentityChange::Bind { binding: Some(binding), mask })
 }

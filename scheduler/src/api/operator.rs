@@ -13,7 +13,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use berth_planner::explain::AWAITING_RESUME;
+use berth_proto::convert::optional_duration;
 use berth_proto::convert::status::detail;
+use berth_proto::time;
 use berth_proto::v1::operator_server::Operator;
 use berth_proto::v1::{self, AlarmKind, ErrorCode, MemberRole};
 use berth_raft::driver::{self, ChangeError, ChangeRequest, TransferError};
@@ -24,7 +26,9 @@ use berth_types::model::{NodeState, UserIds};
 use berth_types::time::Millis;
 use tonic::{Request, Response, Status};
 
-use super::{Api, Subsystems, error_status, failed, invalid, parse_idempotency_key, require_leader};
+use super::{
+    Api, Subsystems, error_status, failed, invalid, malformed, parse_idempotency_key, require_leader,
+};
 use crate::auth::Resource;
 use crate::clock::{self, ClockSkew};
 use crate::notifier;
@@ -197,7 +201,7 @@ impl Operator for Api {
     ) -> Result<Response<v1::SetMaintenanceReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
-        let duration = request.duration_ms.map(Millis);
+        let duration = duration_or_clear(request.duration, "duration", request.clear)?;
         let (index, _) = admitted.write(key, Command::SetMaintenance { duration }).await?;
         if duration.is_some() {
             // Wait for the agents to be notified, because the operator may stop the servers as soon as this
@@ -212,7 +216,7 @@ impl Operator for Api {
         request: Request<v1::SetStopAfterRequest>,
     ) -> Result<Response<v1::SetStopAfterReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let command = Command::SetStopAfter { seconds: request.seconds };
+        let command = Command::SetStopAfter { seconds: parse_stop_after(request.stop_after)? };
         let (index, _) = admitted.write(parse_idempotency_key(&request.idempotency_key)?, command).await?;
         Ok(Response::new(v1::SetStopAfterReply { index }))
     }
@@ -223,8 +227,8 @@ impl Operator for Api {
     ) -> Result<Response<v1::SetRetentionReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let change = RetentionUpdate {
-            succeeded: request.succeeded_ms.map(Millis),
-            failed: request.failed_ms.map(Millis),
+            succeeded: optional_duration(request.succeeded, "succeeded").map_err(malformed)?,
+            failed: optional_duration(request.failed, "failed").map_err(malformed)?,
             bytes: request.bytes,
         };
         let (index, _) = admitted
@@ -363,7 +367,7 @@ impl Operator for Api {
             cluster_epoch: header.cluster_epoch,
             feature_level: header.feature_level,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            uptime_ms: u64::try_from(server.started.elapsed().as_millis()).unwrap_or(u64::MAX),
+            uptime: Some(time::duration(Millis::from(server.started.elapsed()).0)),
             state_hash: view.state.hash().to_be_bytes().to_vec().into(),
             alarms,
             alarm_kinds,
@@ -371,19 +375,42 @@ impl Operator for Api {
             active_runs: index.active_runs().len() as u64,
             tasks_waiting: waiting,
             tasks_running: index.live() as u64,
-            time_ms: clock::now().wall.0,
-            maintenance_until_ms: header
+            time: Some(time::timestamp(clock::now().wall.0)),
+            maintenance_until: header
                 .maintenance
                 .map(|hold| hold.until)
                 .filter(|until| *until > log.clocks().cluster_time(&view.state))
-                .map(|until| until.0),
-            stop_after_s: header.stop_after_s,
+                .map(|until| time::timestamp(until.0)),
+            stop_after: Some(time::duration(u64::from(header.stop_after_s) * 1000)),
             retention: Some(retention(&view.state)),
             state_memory_bytes: view.state.state_memory(),
             state_memory_used_bytes: view.state.state_memory_used(),
             user_ids: Some(user_ids(&view.state)),
         }))
     }
+}
+
+/// Parses a setting that a request must either set or clear. Returns `None` to clear it.
+fn duration_or_clear(
+    value: Option<time::Duration>,
+    field: &str,
+    clear: bool,
+) -> Result<Option<Millis>, Status> {
+    match (value, clear) {
+        (Some(_), true) => Err(invalid(field, "cannot be set with `clear`")),
+        (None, false) => Err(invalid(field, "missing; to turn the setting off, set `clear`")),
+        (Some(_), false) | (None, true) => optional_duration(value, field).map_err(malformed),
+    }
+}
+
+/// Returns the duration in seconds.
+fn parse_stop_after(value: Option<time::Duration>) -> Result<u32, Status> {
+    let value = value.ok_or_else(|| invalid("stop_after", "missing"))?;
+    if value.nanos != 0 {
+        return Err(invalid("stop_after", "must be a whole number of seconds"));
+    }
+
+    u32::try_from(value.seconds).map_err(|_| invalid("stop_after", "must be between 0 seconds and 136 years"))
 }
 
 fn role(status: &driver::Status, id: MemberId) -> MemberRole {
@@ -438,8 +465,8 @@ fn user_ids(state: &State) -> v1::UserIds {
 fn retention(state: &State) -> v1::RetentionView {
     let retention = state.retention();
     v1::RetentionView {
-        succeeded_ms: retention.succeeded.0,
-        failed_ms: retention.failed.0,
+        succeeded: Some(time::duration(retention.succeeded.0)),
+        failed: Some(time::duration(retention.failed.0)),
         bytes: retention.bytes,
         used_bytes: state.finished_run_memory(),
     }

@@ -1,6 +1,11 @@
 //! Pagination of lists. A page token holds the key of the next item, so any member can continue the list.
 
+use std::str::FromStr;
+
 use prost::Message;
+use tonic::Status;
+
+use super::invalid;
 
 const SIZE_MAX: usize = 1_000;
 /// Default page size.
@@ -49,6 +54,38 @@ pub(super) fn first_page<T, R: Message>(
     paginate(items, size, render, |_| String::new()).0
 }
 
+/// Like [`paginate`], for unsorted items that are keyed by tenant and name. Tokens have the form `TENANT/NAME`.
+pub(super) fn by_tenant_and_name<'a, T, R: Message>(
+    items: impl Iterator<Item = (&'a str, &'a str, T)>,
+    size: usize,
+    token: &str,
+    render: impl Fn(&str, &str, &T) -> R,
+) -> Result<(Vec<R>, String), Status> {
+    let first = if token.is_empty() { ("", "") } else { token.split_once('/').ok_or_else(invalid_token)? };
+
+    let mut rest: Vec<_> = items.filter(|(tenant, name, _)| (*tenant, *name) >= first).collect();
+    rest.sort_unstable_by_key(|(tenant, name, _)| (*tenant, *name));
+
+    Ok(paginate(
+        rest.into_iter(),
+        size,
+        |(tenant, name, item)| render(tenant, name, item),
+        |(tenant, name, _)| format!("{tenant}/{name}"),
+    ))
+}
+
+/// Parses a token that consists of one value. Returns `None` for the first page.
+pub(super) fn parse_token<K: FromStr>(token: &str) -> Result<Option<K>, Status> {
+    if token.is_empty() {
+        return Ok(None);
+    }
+    token.parse().map(Some).map_err(|_| invalid_token())
+}
+
+pub(super) fn invalid_token() -> Status {
+    invalid("page_token", "must be the token returned with the previous page")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -81,5 +118,15 @@ mod tests {
     #[test]
     fn clamps_page_size() {
         assert_eq!((size(0), size(7), size(5000)), (100, 7, 1000));
+    }
+
+    #[test]
+    fn tenant_and_name_are_compared_as_a_pair() {
+        let items = [("a-b", "x", 4u32), ("a", "y/z", 3), ("", "root", 1), ("a", "y", 2)];
+        let page = |token: &str| by_tenant_and_name(items.into_iter(), 2, token, |_, _, number| *number);
+
+        assert_eq!(page("").unwrap(), (vec![1, 2], "a/y/z".to_owned()));
+        assert_eq!(page("a/y/z").unwrap(), (vec![3, 4], String::new()));
+        assert!(page("nonsense").is_err());
     }
 }

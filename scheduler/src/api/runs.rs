@@ -5,7 +5,8 @@ pub(super) mod compacted;
 pub(super) mod list;
 mod watch;
 
-use berth_proto::convert::job_spec;
+use berth_proto::convert::{job_spec, optional_timestamp};
+use berth_proto::time;
 use berth_proto::v1::runs_server::Runs;
 use berth_proto::v1::{self, ErrorCode, RunStatus};
 use berth_state::State;
@@ -18,10 +19,11 @@ use berth_types::time::Timestamp;
 use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 
-use super::authorize::Authorized;
+use super::authorize::{Authorized, fill_tenant};
 use super::jobs::NOTE_BYTES_MAX;
 use super::{
-    Api, ReplyStream, allowed_tenants, error_status, invalid, pagination, parse_idempotency_key, render,
+    Api, ReplyStream, allowed_tenants, error_status, invalid, malformed, pagination, parse_enum,
+    parse_idempotency_key, render,
 };
 use crate::auth::{Resource, Scope};
 use compacted::CompactedRun;
@@ -51,13 +53,15 @@ impl Runs for Api {
 
     async fn list(
         &self,
-        request: Request<v1::ListRunsRequest>,
+        mut request: Request<v1::ListRunsRequest>,
     ) -> Result<Response<v1::ListRunsReply>, Status> {
+        if !request.get_ref().job.is_empty() {
+            fill_tenant(&mut request, |request| &mut request.tenant);
+        }
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
-        let cursor = Cursor::from_token(&request.page_token)
-            .ok_or_else(|| invalid("page_token", "must be the token returned with the previous page"))?;
+        let cursor = Cursor::from_token(&request.page_token).ok_or_else(pagination::invalid_token)?;
         let filter = run_filter(state, &request, admitted.scope(), admitted.caller_scope())?;
         let (runs, next_page_token) = pagination::paginate(
             list::runs(state, &filter, cursor),
@@ -73,6 +77,10 @@ impl Runs for Api {
         request: Request<v1::ListTasksRequest>,
     ) -> Result<Response<v1::ListTasksReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        for number in &request.states {
+            parse_enum::<v1::TaskState>(*number, "states")?;
+        }
+
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
         let (tasks, next_page_token) = match find_run_by_prefix(state, &request.run, admitted.scope())? {
@@ -136,6 +144,7 @@ impl Runs for Api {
     ) -> Result<Response<v1::MarkTaskReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
+        let succeeded = request.succeeded.ok_or_else(|| invalid("succeeded", "missing"))?;
         if request.note.len() > NOTE_BYTES_MAX {
             return Err(invalid("note", "must be at most 1,000 bytes"));
         }
@@ -144,7 +153,7 @@ impl Runs for Api {
         if let Some(handle) = view.state.run_with_id(run) {
             approval::check_may_decide(&view.state, &admitted, handle, split_item(&request.task).0)?;
         }
-        let v1::MarkTaskRequest { task, succeeded, note, .. } = request;
+        let v1::MarkTaskRequest { task, note, .. } = request;
         let (index, _) =
             admitted.write(key, Command::MarkTask(MarkTask { run, task, succeeded, note })).await?;
         Ok(Response::new(v1::MarkTaskReply { run: run.to_string(), index }))
@@ -168,9 +177,16 @@ impl Runs for Api {
 
     async fn watch(
         &self,
-        request: Request<v1::WatchRunsRequest>,
+        mut request: Request<v1::WatchRunsRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
+        if !request.get_ref().job.is_empty() {
+            fill_tenant(&mut request, |request| &mut request.tenant);
+        }
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        if request.until_ended && (request.run.is_empty() || request.after.is_some()) {
+            return Err(invalid("until_ended", "requires `run`, and cannot be set with `after`"));
+        }
+
         let view = admitted.read(false).await?;
         let selection = Selection::new(&view.state, &request, admitted.scope(), admitted.caller_scope())?;
         let after = request
@@ -179,7 +195,8 @@ impl Runs for Api {
         // After the linearizable read above, this member has applied the last event that the client saw,
         // unless that event came from a different cluster history.
         let stream = watch::stream(admitted.server.log.views(), selection, after);
-        Ok(Response::new(Box::pin(stream.take_until(admitted.revoked()))))
+        let stream = stream.take_until(admitted.revoked()).boxed();
+        Ok(Response::new(if request.until_ended { watch::until_ended(stream) } else { stream }))
     }
 }
 
@@ -314,16 +331,29 @@ fn run_filter<'a>(
             super::jobs::find_deleted_job(state, scope, &request.job).ok_or(not_found)
         })?)
     };
-    let mut statuses: Vec<RunStatus> = request.statuses().collect();
+    let mut statuses = request.statuses.iter().copied().map(parse_status).collect::<Result<Vec<_>, _>>()?;
     if request.active_only {
         statuses = vec![RunStatus::Waiting, RunStatus::Running];
     }
-    let until = if request.until_ms == 0 { Timestamp::MAX } else { Timestamp(request.until_ms) };
+    let since = Timestamp(time::timestamp_ms(request.since));
+    let until = optional_timestamp(request.until, "until").map_err(malformed)?.unwrap_or(Timestamp::MAX);
     let selector = super::jobs::list::parse_selector(&request.selector)?;
     // The runs of a template are in the children of the tenant that the request names.
     let template = job.filter(|job| state.is_template(*job));
     let (scope, job) = if template.is_some() { (visible, None) } else { (scope, job) };
-    Ok(RunFilter { scope, job, template, selector, statuses, since: Timestamp(request.since_ms), until })
+    Ok(RunFilter { scope, job, template, selector, statuses, since, until })
+}
+
+/// Parses a status by which runs can be filtered.
+fn parse_status(number: i32) -> Result<RunStatus, Status> {
+    let status: RunStatus = parse_enum(number, "statuses")?;
+    if matches!(
+        status,
+        RunStatus::Unspecified | RunStatus::Cancelling | RunStatus::Stale | RunStatus::Expired
+    ) {
+        return Err(invalid("statuses", "must be waiting, running, succeeded, failed, cancelled or skipped"));
+    }
+    Ok(status)
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ impl Services for Api {
         &self,
         request: Request<v1::GetServiceRequest>,
     ) -> Result<Response<v1::GetServiceReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let view = admitted.read(request.stale_ok).await?;
         let service =
             find_service(&view.state, admitted.scope(), &request.name)?.details(request.awaited_version);
@@ -57,7 +57,7 @@ impl Services for Api {
         &self,
         request: Request<v1::ScaleServiceRequest>,
     ) -> Result<Response<v1::ScaleServiceReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let replicas = request.replicas.ok_or_else(|| invalid("replicas", "missing"))?;
         // The state machine cannot evaluate schedules, because members may have different time zone data.
@@ -84,7 +84,7 @@ impl Services for Api {
         &self,
         request: Request<v1::RestartServiceRequest>,
     ) -> Result<Response<v1::RestartServiceReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let action = ServiceAction::Restart { index: request.instance };
         let command = Command::ControlService { tenant: request.tenant, service: request.name, action };
@@ -96,7 +96,7 @@ impl Services for Api {
         &self,
         request: Request<v1::PromoteServiceRequest>,
     ) -> Result<Response<v1::PromoteServiceReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let action = ServiceAction::Promote { version: request.version };
         let command = Command::ControlService { tenant: request.tenant, service: request.name, action };
@@ -108,7 +108,7 @@ impl Services for Api {
         &self,
         request: Request<v1::RollbackServiceRequest>,
     ) -> Result<Response<v1::RollbackServiceReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let action = ServiceAction::Rollback { version: request.version };
         let command = Command::ControlService { tenant: request.tenant, service: request.name, action };

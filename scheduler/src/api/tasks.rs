@@ -149,9 +149,9 @@ impl Tasks for Api {
         &self,
         request: Request<v1::ListScrapeTargetsRequest>,
     ) -> Result<Response<v1::ListScrapeTargetsReply>, Status> {
-        let (admitted, _) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
-        let targets = scrape::targets(&admitted.read(false).await?.state, admitted.scope());
-        Ok(Response::new(v1::ListScrapeTargetsReply { targets }))
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let view = admitted.read(false).await?;
+        scrape::targets(&view.state, admitted.scope(), &request).map(Response::new)
     }
 
     async fn scrape(&self, request: Request<v1::ScrapeRequest>) -> Result<Response<v1::ScrapeReply>, Status> {

@@ -9,8 +9,8 @@ mod sso;
 mod tokens;
 
 use berth_proto::convert::tenant;
-use berth_proto::v1;
 use berth_proto::v1::tenants_server::Tenants;
+use berth_proto::{time, v1};
 use berth_state::metering;
 use berth_types::command::Command;
 use berth_types::model::{FileLocation, USAGE_RETENTION_DAYS};
@@ -23,29 +23,17 @@ use crate::auth::Resource;
 impl Tenants for Api {
     async fn apply(
         &self,
-        request: Request<v1::ApplyTenantRequest>,
-    ) -> Result<Response<v1::ApplyTenantReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let key = parse_idempotency_key(&request.idempotency_key)?;
-        let spec = request.tenant.ok_or_else(|| invalid("tenant", "missing"))?;
-        let spec = tenant::from_proto(spec).map_err(malformed)?;
-        let (index, _) = admitted.write(key, Command::ApplyTenant(spec)).await?;
-        Ok(Response::new(v1::ApplyTenantReply { index }))
-    }
-
-    async fn apply_all(
-        &self,
         request: Request<v1::ApplyTenantsRequest>,
-    ) -> Result<Response<v1::ApplyTenantReply>, Status> {
+    ) -> Result<Response<v1::ApplyTenantsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let tenants = tenant::all_from_proto(request.tenants).map_err(malformed)?;
+        let tenants = tenant::all_from_proto(request.tenants, request.update_mask).map_err(malformed)?;
         let (index, _) = admitted
             .write(
                 parse_idempotency_key(&request.idempotency_key)?,
                 Command::ApplyTenants { tenants, force: request.force },
             )
             .await?;
-        Ok(Response::new(v1::ApplyTenantReply { index }))
+        Ok(Response::new(v1::ApplyTenantsReply { index }))
     }
 
     async fn delete(
@@ -76,13 +64,22 @@ impl Tenants for Api {
         let top =
             (!request.tenant.is_empty()).then(|| find_tenant(&view.state, &request.tenant)).transpose()?;
         let (mut sums, since) = metering::sums(&view.state, days, admitted.server.log.time().time);
-        let seen = view.state.index().tenants().iter().filter(|(name, tenant)| {
+        let seen = view.state.index().tenants().range(request.page_token..).filter(|(name, tenant)| {
             admitted.caller_scope().includes(name) && view.state.index().quotas.is_within(**tenant, top)
         });
-        let tenants = seen.map(|(_, tenant)| {
-            render::tenant_usage(&view.state, *tenant, &sums.remove(tenant).unwrap_or_default())
-        });
-        Ok(Response::new(v1::TenantUsageReply { tenants: tenants.collect(), since_ms: since.0 }))
+        let (tenants, next_page_token) = pagination::paginate(
+            seen,
+            pagination::size(request.page_size),
+            |&(_, tenant)| {
+                render::tenant_usage(&view.state, *tenant, &sums.remove(tenant).unwrap_or_default())
+            },
+            |(name, _)| (*name).clone(),
+        );
+        Ok(Response::new(v1::TenantUsageReply {
+            tenants,
+            next_page_token,
+            since: Some(time::timestamp(since.0)),
+        }))
     }
 
     async fn get(
@@ -127,32 +124,39 @@ impl Tenants for Api {
     ) -> Result<Response<v1::ListVolumesReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
-        let tables = view.state.tables();
-        let volumes = tables.volumes().iter().filter_map(|((tenant, name), volume)| {
-            let tenant = &view.state.tenant(*tenant).name;
-            let wanted = request.tenant.is_empty() || request.tenant == *tenant;
-            let node = match &volume.files {
-                FileLocation::Node(node) => tables.nodes().get(*node).map(|node| node.name.clone()),
-                FileLocation::Shared(_) => None,
-            };
-            (wanted && admitted.scope().includes(tenant)).then(|| v1::VolumeView {
-                tenant: tenant.clone(),
-                name: name.clone(),
-                node: node.unwrap_or_default(),
-                created_ms: volume.created.0,
-                owner: volume.owner.map(|job| view.state.job(job).name.clone()).unwrap_or_default(),
-            })
-        });
-        let mut volumes: Vec<v1::VolumeView> = volumes.collect();
-        volumes.sort_by(|one, other| (&one.tenant, &one.name).cmp(&(&other.tenant, &other.name)));
-        Ok(Response::new(v1::ListVolumesReply { volumes, as_of_index: view.applied.index }))
+        let state = &view.state;
+        let volumes = state
+            .tables()
+            .volumes()
+            .iter()
+            .map(|((tenant, name), volume)| (state.tenant(*tenant).name.as_str(), name.as_str(), volume));
+
+        let (volumes, next_page_token) = pagination::by_tenant_and_name(
+            volumes.filter(|(tenant, ..)| admitted.scope().includes(tenant)),
+            pagination::size(request.page_size),
+            &request.page_token,
+            |tenant, name, volume| {
+                let node = match &volume.files {
+                    FileLocation::Node(node) => state.tables().nodes().get(*node),
+                    FileLocation::Shared(_) => None,
+                };
+                v1::VolumeView {
+                    tenant: tenant.to_owned(),
+                    name: name.to_owned(),
+                    node: node.map(|node| node.name.clone()).unwrap_or_default(),
+                    created_at: Some(time::timestamp(volume.created.0)),
+                    owner: volume.owner.map(|job| state.job(job).name.clone()).unwrap_or_default(),
+                }
+            },
+        )?;
+        Ok(Response::new(v1::ListVolumesReply { volumes, next_page_token, as_of_index: view.applied.index }))
     }
 
     async fn delete_volume(
         &self,
         request: Request<v1::DeleteVolumeRequest>,
     ) -> Result<Response<v1::DeleteVolumeReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let command = Command::DeleteVolume { tenant: request.tenant, volume: request.name };
         let (index, _) = admitted.write(parse_idempotency_key(&request.idempotency_key)?, command).await?;
         Ok(Response::new(v1::DeleteVolumeReply { index }))

@@ -3,16 +3,19 @@
 //! directly.
 
 use std::convert::Infallible;
+use std::error::Error;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use berth_proto::convert::status::{detail, to_status};
+use berth_proto::v1::ErrorCode;
 use berth_tls::{Connector, Dialer};
-use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{ConnectError, Status};
 use tower_layer::Layer;
 use tower_service::Service;
 
@@ -40,7 +43,7 @@ const LEADER_METHODS: &[&str] = &[
     "/berth.v1.Operator/RemoveMember",
     "/berth.v1.Operator/SwitchOver",
     "/berth.v1.Operator/RequireAuth",
-    "/berth.v1.Join/JoinServer",
+    "/berth.internal.v1.Join/JoinServer",
     "/berth.agent.v1.Agents/Session",
     "/berth.agent.v1.Agents/Logs",
     "/berth.agent.v1.Agents/Inspect",
@@ -136,12 +139,73 @@ where
         let upstream = Arc::clone(&self.upstream);
         let mut inner = self.inner.clone();
         Box::pin(async move {
-            let Some(mut leader) = upstream.leader().await else { return inner.call(request).await };
-            let response = async {
-                std::future::poll_fn(|context| leader.poll_ready(context)).await?;
-                leader.call(request).await
-            };
-            Ok(response.await.unwrap_or_else(|error| Status::from_error(Box::new(error)).into_http()))
+            let Some(leader) = upstream.leader().await else { return inner.call(request).await };
+            Ok(forward(leader, request).await)
         })
+    }
+}
+
+/// Sends a request to the leader. If the connection fails, the response is an error that clients retry.
+async fn forward(mut leader: Channel, request: http::Request<Body>) -> http::Response<Body> {
+    let response = async {
+        std::future::poll_fn(|context| leader.poll_ready(context)).await?;
+        leader.call(request).await
+    };
+    response.await.unwrap_or_else(|error| connection_failure(&error).into_http())
+}
+
+/// Converts a transport error. Only a failure to connect proves that the leader has not received the request.
+fn connection_failure(error: &tonic::transport::Error) -> Status {
+    let mut cause: &(dyn Error + 'static) = error;
+    let mut failed_to_connect = false;
+    while let Some(source) = cause.source() {
+        failed_to_connect |= source.is::<ConnectError>();
+        cause = source;
+    }
+
+    if failed_to_connect {
+        return to_status(&detail(ErrorCode::NoLeader, format!("cannot connect to the leader: {cause}")));
+    }
+    to_status(&detail(ErrorCode::OutcomeUnknown, format!("the leader did not respond: {cause}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use berth_proto::convert::status::from_status;
+    use tokio::io::AsyncReadExt;
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    async fn forwarding_error(leader: SocketAddr) -> ErrorCode {
+        let endpoint =
+            Endpoint::from_shared(format!("http://{leader}")).unwrap().connect_timeout(CONNECT_TIMEOUT);
+        let channel = endpoint.connect_with_connector_lazy(Connector(Dialer::Plain));
+        let response = forward(channel, http::Request::new(Body::empty())).await;
+
+        let status = Status::from_header_map(response.headers()).unwrap();
+        from_status(&status).unwrap().error()
+    }
+
+    #[tokio::test]
+    async fn outcome_is_unknown_only_if_the_leader_accepted_the_connection() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = socket.local_addr().unwrap();
+        assert_eq!(forwarding_error(address).await, ErrorCode::NoLeader);
+
+        let listener = socket.listen(1).unwrap();
+        let hang_up = async {
+            loop {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                stream.read_u8().await.unwrap();
+            }
+        };
+        tokio::select! {
+            error = forwarding_error(address) => assert_eq!(error, ErrorCode::OutcomeUnknown),
+            () = hang_up => {}
+        }
     }
 }

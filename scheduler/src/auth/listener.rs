@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use berth_listener::{Connection, Limiter, Limits, Source};
-use berth_tls::{AcceptPolicy, Accepted, Credentials, PeerInfo, incoming};
+use berth_tls::{AcceptPolicy, Accepted, Credentials, PeerInfo, ServerNames, incoming};
 use futures_util::{Stream, StreamExt, stream};
 use tokio::net::{TcpListener, UnixListener};
 
@@ -75,11 +75,12 @@ impl Default for Limiters {
 pub(crate) fn connections(
     port: TcpListener,
     keys: Option<Arc<Credentials>>,
+    names: ServerNames,
     socket: Option<UnixListener>,
     limiters: Limiters,
     log: Log,
 ) -> impl Stream<Item = io::Result<Accepted<ClientConnection>>> {
-    let remote = incoming(port, keys, AcceptPolicy::Everyone, limiters.port)
+    let remote = incoming(port, keys, AcceptPolicy::Everyone(names), limiters.port)
         .map(move |accepted| Ok(accept_remote(accepted?, &log)));
     let local = stream::unfold((socket, limiters.socket), |(socket, limiter)| async {
         let accepted = accept_local(socket.as_ref()?, &limiter).await;

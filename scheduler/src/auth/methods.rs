@@ -56,7 +56,6 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Semaphores/Set", Action::Submit),
     ("berth.v1.Semaphores/List", Action::Read),
     ("berth.v1.Semaphores/Delete", Action::Submit),
-    ("berth.v1.Tenants/ApplyAll", Action::Operate),
     ("berth.v1.Tenants/Delete", Action::Operate),
     ("berth.v1.Tenants/Usage", Action::Read),
     ("berth.v1.Placement/Why", Action::Read),
@@ -66,12 +65,12 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Tokens/Revoke", Action::Manage),
     ("berth.v1.Tokens/WhoAmI", Action::Read),
     ("berth.v1.Audit/List", Action::Manage),
-    ("berth.v1.Join/JoinNode", Action::JoinNode),
-    ("berth.v1.Join/RenewNode", Action::Serve),
-    ("berth.v1.Join/BeginLeave", Action::Serve),
-    ("berth.v1.Join/Leave", Action::Serve),
-    ("berth.v1.Join/JoinServer", Action::JoinServer),
-    ("berth.v1.Join/ServerKeys", Action::Operate),
+    ("berth.internal.v1.Join/JoinNode", Action::JoinNode),
+    ("berth.internal.v1.Join/RenewNode", Action::Serve),
+    ("berth.internal.v1.Join/BeginLeave", Action::Serve),
+    ("berth.internal.v1.Join/Leave", Action::Serve),
+    ("berth.internal.v1.Join/JoinServer", Action::JoinServer),
+    ("berth.internal.v1.Join/ServerKeys", Action::Operate),
     ("berth.v1.Keys/Status", Action::Read),
     ("berth.v1.Keys/RotateAuthority", Action::Operate),
     ("berth.v1.Keys/RetireAuthorities", Action::Operate),
@@ -100,8 +99,8 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Pools/Delete", Action::Operate),
     ("berth.v1.Logs/Read", Action::Read),
     ("berth.v1.Search/Find", Action::Read),
-    ("berth.v1.LogSegments/List", Action::Operate),
-    ("berth.v1.LogSegments/Read", Action::Operate),
+    ("berth.internal.v1.LogSegments/List", Action::Operate),
+    ("berth.internal.v1.LogSegments/Read", Action::Operate),
     ("berth.v1.Tasks/Exec", Action::Submit),
     // A task can write its secrets to its files, which are not masked.
     ("berth.v1.Tasks/ReadFiles", Action::Submit),
@@ -168,11 +167,12 @@ const PUBLIC: &[&str] = &[
     "grpc.health.v1.Health/List",
     "grpc.health.v1.Health/Watch",
     "grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];
 
 /// Methods whose handlers authenticate the caller, by a request signature or through the identity provider.
 const SELF_AUTHENTICATING: &[&str] =
-    &["berth.v1.Events/EmitSigned", "berth.v1.Sso/Begin", "berth.v1.Sso/Finish"];
+    &["berth.v1.Events/EmitSigned", "berth.internal.v1.Sso/Begin", "berth.internal.v1.Sso/Finish"];
 
 /// The access rule of a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

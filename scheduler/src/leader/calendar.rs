@@ -131,7 +131,7 @@ mod tests {
     fn check_isolation(tenants: Vec<TenantInTree>) {
         let mut state = State::new();
         let mut calendar = SharedCalendar::default();
-        simulate(&mut state, Command::ApplyTenants { tenants, force: false }, Timestamp(1));
+        simulate(&mut state, Command::replace_tenants(tenants, false), Timestamp(1));
         let every = |seconds| Pattern::Every(Millis::from_secs(seconds));
         let mut supports = |tenant, now, when: &Recurrence| {
             calendar.evaluate(&state, Millis(now), |calendar| {

@@ -74,7 +74,7 @@ mod tests {
     fn check_isolation(tenants: Vec<TenantInTree>) {
         let mut state = State::new();
         let mut evaluator = ConditionEvaluator::default();
-        simulate(&mut state, Command::ApplyTenants { tenants, force: false }, Timestamp(1));
+        simulate(&mut state, Command::replace_tenants(tenants, false), Timestamp(1));
         for (tenant, text) in [("evil", format!("{:1000}", "task.index < 0")), ("good", "true".into())] {
             let mut task = TaskSpec { count: Count::Fixed(100), ..test_task("a", &[]) };
             task.flow.condition = Some(Predicate::parse(&text).unwrap());

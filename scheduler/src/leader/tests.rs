@@ -536,7 +536,7 @@ fn event_gap_preserves_proposals_in_flight() {
         limit: [].into(),
         notify: Vec::new(),
     };
-    cluster.apply_now(Command::ApplyTenant(tenant));
+    cluster.apply_now(Command::apply_tenant(tenant));
     let outputs = cluster.leader.handle(cluster.view_after_gap(), cluster.now);
     let again = outputs.iter().any(|output| matches!(output, Output::Propose(..)));
     assert!(!again, "{outputs:?}");

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use berth_daemon::metrics::Gauge;
 use berth_logstore::segment::SegmentName;
+use berth_proto::internal::{ListSegmentsRequest, ReadSegmentRequest};
 use berth_proto::peer::peer_reply::Response;
 use berth_proto::peer::peer_request::PeerRequest;
-use berth_proto::v1::{ListSegmentsRequest, ReadSegmentRequest};
 use berth_raft::membership::MemberId;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;

@@ -2,7 +2,7 @@
 
 use berth_logstore::catalog::{Catalog, LogSegment};
 use berth_logstore::segment::SegmentName;
-use berth_proto::v1::{ListSegmentsReply, ListSegmentsRequest, ReadSegmentReply, ReadSegmentRequest};
+use berth_proto::internal::{ListSegmentsReply, ListSegmentsRequest, ReadSegmentReply, ReadSegmentRequest};
 use tokio::sync::watch;
 use tonic::Status;
 

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use berth_state::State;
 use berth_types::command::{
-    Command, IdentityChange, PauseRequest, ServiceAction, Submit, TenantInTree, WindowSelector,
+    Command, IdentityChange, PauseRequest, ServiceAction, Submit, TenantInTree, UpdateMask, WindowSelector,
 };
 use berth_types::id::{RunId, TokenHash};
 use berth_types::model::{AuditEvent, AuditEventKind, NodeBinding, PoolSpec, Retention};
@@ -36,9 +36,6 @@ fn truncate(line: &str) -> String {
 fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
     let cluster_event = |action, object: &str| audit_event("", action, object, []);
     Some(match command {
-        Command::ApplyTenant(spec) => {
-            apply_tenants(state, &[TenantInTree { spec: spec.clone(), ..state.tenant_in_tree(&spec.name) }])
-        }
         Command::ApplyTenants { tenants, .. } => apply_tenants(state, tenants),
         Command::DeleteTenant { name } => audit_event(name, "delete tenant", name, []),
         Command::Submit(submit) => return submitted(state, submit),
@@ -87,7 +84,8 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             as_work_event(run_event(state, action, decision.run, lines))
         }
         Command::SetSemaphore { tenant, name, permits, .. } => {
-            as_work_event(audit_event(tenant, "set semaphore", name, [format!("permits: {permits}")]))
+            let permits = permits.map(|permits| format!("permits: {permits}"));
+            as_work_event(audit_event(tenant, "set semaphore", name, permits))
         }
         Command::DeleteSemaphore { tenant, name } => {
             as_work_event(audit_event(tenant, "delete semaphore", name, []))
@@ -116,7 +114,9 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::RemoveNode { node, dead: true } => cluster_event("declare node dead", node),
         Command::AdmitNode { node } => cluster_event("admit node", node),
         Command::ChangeIdentity { node, change } => return identity_event(state, node, change),
-        Command::ApplyPool(spec) => audit_event("", "apply pool", &spec.name, pool_diff(state, spec)),
+        Command::ApplyPool { spec, mask } => {
+            audit_event("", "apply pool", &spec.name, pool_diff(state, spec, mask))
+        }
         Command::DeletePool { pool } => cluster_event("delete pool", pool),
         Command::SetMaintenance { duration: Some(duration) } => {
             audit_event("", "start maintenance", "", [duration.to_string()])
@@ -259,10 +259,10 @@ fn identity_event(state: &State, node: &str, change: &IdentityChange) -> Option<
             AuditEvent { kind: AuditEventKind::Run, ..audit_event("", "renew certificate of node", node, []) }
         }
         IdentityChange::Confirm { .. } => return None,
-        IdentityChange::Bind { binding: Some(binding) } => {
-            audit_event("", "bind node", node, binding_lines(binding))
+        IdentityChange::Bind { binding: Some(binding), mask } => {
+            audit_event("", "bind node", node, binding_lines(&state.merged_binding(node, binding, mask)))
         }
-        IdentityChange::Bind { binding: None } => audit_event("", "unbind node", node, []),
+        IdentityChange::Bind { binding: None, .. } => audit_event("", "unbind node", node, []),
         IdentityChange::Revoke => audit_event("", "revoke node", node, []),
         // A node can repeat this, which must not evict that record either.
         IdentityChange::BeginLeave(_) => {
@@ -405,15 +405,16 @@ fn submitted(state: &State, submit: &Submit) -> Option<AuditEvent> {
     }
 }
 
-fn apply_tenants(state: &State, tenants: &[TenantInTree]) -> AuditEvent {
-    let lines = tenants.iter().flat_map(|tenant| {
+fn apply_tenants(state: &State, tenants: &[(TenantInTree, UpdateMask)]) -> AuditEvent {
+    let lines = tenants.iter().flat_map(|(tenant, mask)| {
         let owner = if tenants.len() > 1 { format!("{}, ", tenant.spec.name) } else { String::new() };
-        let differences = state.tenant_in_tree(&tenant.spec.name).diff(tenant);
+        let current = state.tenant_in_tree(&tenant.spec.name);
+        let differences = current.diff(&tenant.merged(current.clone(), mask));
         differences
             .into_iter()
             .flat_map(move |[name, before, after]| changed(&format!("{owner}{name}"), before, after))
     });
-    let [TenantInTree { spec, .. }] = tenants else {
+    let [(TenantInTree { spec, .. }, _)] = tenants else {
         return audit_event("", "apply tenants", &format!("{} tenants", tenants.len()), lines);
     };
     let action = if state.tenant_named(&spec.name).is_some() { "change tenant" } else { "add tenant" };
@@ -430,10 +431,12 @@ fn quoted_note(note: &str) -> impl Iterator<Item = String> {
     (!note.is_empty()).then(|| format!("\"{note}\"")).into_iter()
 }
 
-/// Returns one diff line for each pool setting that differs from the state.
-fn pool_diff(state: &State, spec: &PoolSpec) -> Vec<String> {
-    let before = state.pool(&spec.name).map(|pool| settings(&pool.spec)).unwrap_or_default();
-    let after = settings(spec);
+/// Returns one diff line for each pool setting that an update changes.
+fn pool_diff(state: &State, spec: &PoolSpec, mask: &UpdateMask) -> Vec<String> {
+    let current = state.pool(&spec.name).map(|pool| &pool.spec);
+    let before = current.map(settings).unwrap_or_default();
+    let after = settings(&spec.merged(current, mask));
+
     let removed = before.iter().filter(|line| !after.contains(line)).map(|line| format!("- {line}"));
     let new = after.iter().filter(|line| !before.contains(line)).map(|line| format!("+ {line}"));
     removed.chain(new).collect()
@@ -480,8 +483,19 @@ mod tests {
             limit: [("cpu".to_owned(), 4_000)].into(),
             notify: Vec::new(),
         };
-        let audit_event = event_for(&state, &Command::ApplyTenant(spec)).unwrap();
+        let audit_event = event_for(&state, &Command::apply_tenant(spec)).unwrap();
         assert_eq!(audit_event.action, "change tenant");
         assert_eq!(audit_event.diff, ["~ limit of cpu: none -> 4", "~ weight: 1 -> 3"]);
+    }
+
+    #[test]
+    fn tenant_change_shows_only_what_the_mask_covers() {
+        let mut tenant = TenantInTree::new("default");
+        tenant.spec.weight = 3;
+        tenant.spec.limit.insert("cpu".to_owned(), 4_000);
+        let tenants = vec![(tenant, UpdateMask::of(&["limit.cpu"]))];
+
+        let audit_event = event_for(&State::new(), &Command::ApplyTenants { tenants, force: false }).unwrap();
+        assert_eq!(audit_event.diff, ["~ limit of cpu: none -> 4"]);
     }
 }

@@ -51,8 +51,7 @@ impl DiskSpace {
     /// Returns `true` if the command is accepted at this level. Commands that add work are rejected first.
     pub fn admits(self, command: &Command) -> bool {
         match command {
-            Command::ApplyTenant(_)
-            | Command::ApplyTenants { .. }
+            Command::ApplyTenants { .. }
             | Command::Submit(_)
             | Command::ReserveBlobs { .. }
             | Command::Backfill(_)
@@ -93,7 +92,7 @@ impl DiskSpace {
             | Command::AdmitNode { .. }
             | Command::ChangeIdentity { .. }
             | Command::ReencryptSecrets(_)
-            | Command::ApplyPool(_)
+            | Command::ApplyPool { .. }
             | Command::DeletePool { .. }
             | Command::Scale(_)
             | Command::SetMaintenance { .. }

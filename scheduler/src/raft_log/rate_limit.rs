@@ -211,7 +211,7 @@ mod tests {
         let child = |name| TenantInTree { parent: "top".into(), ..TenantInTree::new(name) };
         let tenants = vec![TenantInTree::new("top"), child("a"), child("b"), TenantInTree::new("good")];
         let mut state = State::new();
-        simulate(&mut state, Command::ApplyTenants { tenants, force: false }, Timestamp(1));
+        simulate(&mut state, Command::replace_tenants(tenants, false), Timestamp(1));
         let limiter = RateLimiter::new(RateLimit { per_second: 10, burst: 3 });
         let now = Instant::now();
         let admits = |name| limiter.admit(&state, state.tenant_named(name), &Command::Advance, now).is_ok();

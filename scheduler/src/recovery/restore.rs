@@ -147,7 +147,7 @@ impl Plan {
     pub async fn still_running(&self) -> Vec<String> {
         let keys = self.keys.as_ref().filter(|keys| !keys.is_mixed());
         let dialer =
-            keys.and_then(|keys| Dialer::trusting(keys.fingerprint(), None).ok()).unwrap_or(Dialer::Plain);
+            keys.and_then(|keys| berth_tls::dialer(keys.fingerprint(), None).ok()).unwrap_or(Dialer::Plain);
         let probes = self.backup.metadata.members.values().map(async |address| {
             tokio::time::timeout(PROBE_TIMEOUT, dialer.connect(address)).await.ok()?.ok()?;
             Some(address.clone())

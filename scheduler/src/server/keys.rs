@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use berth_daemon::metrics::{Gauge, Registry};
 use berth_raft::node;
-use berth_tls::Credentials;
+use berth_tls::{Credentials, PublicCertificate, ServerNames};
 
+use super::StartError;
 use crate::auth::rotation::{self, KeyringReplica};
 use crate::config::{Bootstrap, Config, KEYS};
 use crate::raft_log::Log;
@@ -42,6 +43,29 @@ pub(super) fn open(config: &Config) -> Result<Option<Arc<Credentials>>, berth_tl
     Ok(keys.map(Arc::new))
 }
 
+/// Returns the advertised host, and loads the operator's certificate for the client port.
+pub(super) fn server_names(config: &Config, keys: Option<&Credentials>) -> Result<ServerNames, StartError> {
+    let advertised_host = config.advertise.as_deref().map(|address| host_of(address).to_owned());
+    let Some(files) = &config.grpc_certificate else {
+        return Ok(ServerNames { advertised_host, public: None });
+    };
+    if keys.is_none() {
+        return Err(StartError::GrpcCertificateWithoutTls);
+    }
+
+    let certificate = PublicCertificate::read(files)?;
+    if !certificate.has_dns_name() {
+        return Err(StartError::GrpcCertificateWithoutName(files.chain.clone()));
+    }
+    Ok(ServerNames { advertised_host, public: Some(certificate) })
+}
+
+/// Returns the host of `host:port` as a certificate spells it, without IPv6's brackets or a name's final dot.
+fn host_of(address: &str) -> &str {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_matches(['[', ']', '.'])
+}
+
 /// Waits until an operator requires authentication, then stops accepting peers without certificates.
 pub(super) async fn enforce_peer_tls(log: Log, keys: Option<Arc<Credentials>>, mixed: Arc<AtomicBool>) {
     let mut views = log.views();
@@ -64,6 +88,7 @@ pub(super) async fn enforce_peer_tls(log: Log, keys: Option<Arc<Credentials>>, m
 #[derive(Debug)]
 pub(super) struct Metrics {
     expiry: Gauge,
+    grpc_expiry: Gauge,
     authorities: Gauge,
 }
 
@@ -74,6 +99,10 @@ impl Metrics {
             expiry: scheduler.gauge(
                 "certificate_expiry_timestamp_seconds",
                 "Unix time at which this server's certificate expires, or 0 if it has none",
+            ),
+            grpc_expiry: scheduler.gauge(
+                "grpc_certificate_expiry_timestamp_seconds",
+                "Unix time at which the operator's gRPC certificate expires, or 0 if there is none",
             ),
             authorities: scheduler
                 .gauge("trusted_authorities", "CAs that this server trusts; more than 1 during a rotation"),
@@ -89,8 +118,13 @@ fn disagrees_with_peers(log: &Log) -> bool {
         && log.node().status().borrow().leader.is_some()
 }
 
-/// Reissues the server's certificate before it expires, and whenever it is not yet valid.
-pub(super) async fn renew(keys: Arc<Credentials>, log: Log, metrics: Metrics) {
+/// Reissues the server's certificate before it expires, and whenever it is not yet valid. Also updates the gauges.
+pub(super) async fn renew(
+    keys: Arc<Credentials>,
+    public: Option<PublicCertificate>,
+    log: Log,
+    metrics: Metrics,
+) {
     let mut changes = keys.live();
     let mut is_failing = false;
     loop {
@@ -104,8 +138,13 @@ pub(super) async fn renew(keys: Arc<Credentials>, log: Log, metrics: Metrics) {
             Ok(false) | Err(_) => {}
         }
         is_failing = renewed.is_err();
+
+        if let Some(public) = &public {
+            metrics.grpc_expiry.set(i64::try_from(public.expiry_seconds()).unwrap_or(i64::MAX));
+        }
         metrics.expiry.set(i64::try_from(keys.certificate().expiry_seconds()).unwrap_or(i64::MAX));
         metrics.authorities.set(i64::try_from(keys.keyring().trusted().count()).unwrap_or(i64::MAX));
+
         // Either way, check again.
         let _ = tokio::time::timeout(RENEWAL_CHECK_INTERVAL, changes.changed()).await;
     }
@@ -119,5 +158,17 @@ pub(super) async fn follow_rotations(keyring: KeyringReplica, log: Log) {
             tracing::error!(%error, "cannot follow a key rotation");
         }
         tokio::time::sleep(KEYRING_CHECK_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_is_spelled_as_in_a_certificate() {
+        assert_eq!(host_of("192.0.2.1:7070"), "192.0.2.1");
+        assert_eq!(host_of("[2001:db8::1]:7070"), "2001:db8::1");
+        assert_eq!(host_of("berth.example.org.:7070"), "berth.example.org");
     }
 }

@@ -9,6 +9,9 @@ use berth_proto::agent::agents_server::AgentsServer;
 use berth_proto::agent::attempt_blobs_server::AttemptBlobsServer;
 use berth_proto::agent::locks_server::LocksServer;
 use berth_proto::convert::report::MESSAGE_BYTES_MAX;
+use berth_proto::internal::join_server::JoinServer;
+use berth_proto::internal::log_segments_server::LogSegmentsServer;
+use berth_proto::internal::sso_server::SsoServer;
 use berth_proto::v1::audit_server::AuditServer;
 use berth_proto::v1::batches_server::BatchesServer;
 use berth_proto::v1::blobs_server::BlobsServer;
@@ -16,10 +19,8 @@ use berth_proto::v1::calendars_server::CalendarsServer;
 use berth_proto::v1::events_server::EventsServer;
 use berth_proto::v1::history_server::HistoryServer;
 use berth_proto::v1::jobs_server::JobsServer;
-use berth_proto::v1::join_server::JoinServer;
 use berth_proto::v1::keys_server::KeysServer;
 use berth_proto::v1::lineage_server::LineageServer;
-use berth_proto::v1::log_segments_server::LogSegmentsServer;
 use berth_proto::v1::logs_server::LogsServer;
 use berth_proto::v1::nodes_server::NodesServer;
 use berth_proto::v1::notifications_server::NotificationsServer;
@@ -32,7 +33,6 @@ use berth_proto::v1::search_server::SearchServer;
 use berth_proto::v1::secrets_server::SecretsServer;
 use berth_proto::v1::semaphores_server::SemaphoresServer;
 use berth_proto::v1::services_server::ServicesServer;
-use berth_proto::v1::sso_server::SsoServer;
 use berth_proto::v1::tasks_server::TasksServer;
 use berth_proto::v1::tenants_server::TenantsServer;
 use berth_proto::v1::tokens_server::TokensServer;
@@ -73,10 +73,16 @@ pub(super) fn routes(
     let Subsystems { log, tasks, .. } = &subsystems;
     let (reporter, health_service) = tonic_health::server::health_reporter();
     watch_health(tasks, log.node(), health.clone(), reporter);
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(berth_proto::DESCRIPTORS)
-        .build_v1()
-        .expect("the services were generated from these descriptors");
+
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(berth_proto::API_DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let reflection_v1 = reflection().build_v1().expect("the services were generated from these descriptors");
+    // Some clients, such as Python's, know only this version.
+    let reflection_v1alpha = reflection().build_v1alpha().expect("the descriptors are the same");
+
     let epoch = EpochLayer::new(subsystems.keys.clone());
     let shares = SharesLayer::new(log.views(), tasks.clone());
     let api = Arc::new(Api::new(subsystems));
@@ -92,7 +98,8 @@ pub(super) fn routes(
         .layer(leader_proxy)
         .layer(shares)
         .add_service(health_service.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
-        .add_service(reflection.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
+        .add_service(reflection_v1.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
+        .add_service(reflection_v1alpha.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
         .add_service(JobsServer::from_arc(Arc::clone(&api)))
         .add_service(RunsServer::from_arc(Arc::clone(&api)))
         .add_service(BatchesServer::from_arc(Arc::clone(&api)))

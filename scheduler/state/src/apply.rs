@@ -91,8 +91,7 @@ pub fn cached_reply(state: &State, key: RequestId, command: &Command) -> Option<
 
 fn dispatch(cx: &mut Change<'_>, command: Command) -> Result<Reply, Rejection> {
     match command {
-        Command::ApplyTenant(spec) => cluster::apply_tenant(cx, spec),
-        Command::ApplyTenants { tenants, force } => cluster::apply_tree(cx, tenants, force),
+        Command::ApplyTenants { tenants, force } => cluster::apply_tenants(cx, &tenants, force),
         Command::DeleteTenant { name } => cluster::delete_tenant(cx, name),
         Command::Reserve(changes) => Ok(runs::reserve_all(cx, changes)),
         Command::Submit(submit) => runs::submit(cx, submit),
@@ -124,14 +123,14 @@ fn dispatch(cx: &mut Change<'_>, command: Command) -> Result<Reply, Rejection> {
         Command::AdmitNode { node } => cluster::admit_node(cx, &node),
         Command::ChangeIdentity { node, change } => cluster::change_identity(cx, &node, change),
         Command::ReencryptSecrets(values) => Ok(cluster::reencrypt_secrets(cx, values)),
-        Command::ApplyPool(spec) => cluster::apply_pool(cx, spec),
+        Command::ApplyPool { spec, mask } => cluster::apply_pool(cx, &spec, &mask),
         Command::DeletePool { pool } => cluster::delete_pool(cx, pool),
         Command::Scale(changes) => Ok(cluster::scale(cx, changes)),
         Command::SetMaintenance { duration: span } => cluster::set_maintenance(cx, span),
         Command::SetStopAfter { seconds } => cluster::set_stop_after(cx, seconds),
         Command::PauseJob { tenant, job, pause } => runs::pause_job(cx, &tenant, &job, pause),
-        Command::SetCalendar { tenant, name, calendar } => {
-            triggers::set_calendar(cx, &tenant, name, calendar)
+        Command::SetCalendar { tenant, name, calendar, mask } => {
+            triggers::set_calendar(cx, &tenant, name, &calendar, &mask)
         }
         Command::DeleteCalendar { tenant, name } => triggers::delete_calendar(cx, tenant, name),
         Command::Backfill(request) => backfill(cx, request),

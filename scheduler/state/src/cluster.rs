@@ -44,4 +44,4 @@ pub(crate) use self::recent_usage::add_recent_usage;
 pub(crate) use self::resources::{intern_resources, release_resource, release_resources, retain_resource};
 pub(crate) use self::rewind::rewind_cluster;
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
-pub(crate) use self::tenants::{add_default_tenant, apply_tenant, apply_tree, count_grants, delete_tenant};
+pub(crate) use self::tenants::{add_default_tenant, apply_tenants, count_grants, delete_tenant};

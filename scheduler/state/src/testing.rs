@@ -170,7 +170,7 @@ impl Cluster {
         self.execute(Command::SetSemaphore {
             tenant: "default".into(),
             name: name.into(),
-            permits,
+            permits: Some(permits),
             description: None,
         })
     }

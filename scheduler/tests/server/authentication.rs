@@ -6,7 +6,8 @@ use berth_daemon::metrics::{Health, Registry};
 use berth_daemon::open_files;
 use berth_daemon::tasks::Tasks;
 use berth_listener::{Limits, UNAUTHENTICATED_LIFETIME};
-use berth_proto::bearer::Bearer;
+use berth_proto::bearer::{Bearer, with_fingerprint};
+use berth_proto::time;
 use berth_proto::v1::audit_client::AuditClient;
 use berth_proto::v1::events_client::EventsClient;
 use berth_proto::v1::secrets_client::SecretsClient;
@@ -51,8 +52,8 @@ impl Fixture {
         let fixture = Fixture { running: Running { tasks, server }, registry, dir };
         leader(std::slice::from_ref(&fixture.running)).await;
         for name in ["acme", "other"] {
-            let tenant = Some(v1::TenantSpec { name: name.into(), weight: 1, ..Default::default() });
-            let request = v1::ApplyTenantRequest { tenant, ..Default::default() };
+            let tenants = vec![v1::TenantSpec { name: name.into(), ..Default::default() }];
+            let request = v1::ApplyTenantsRequest { tenants, ..Default::default() };
             TenantsClient::new(fixture.operator()).apply(request).await.unwrap();
         }
         fixture
@@ -87,7 +88,7 @@ async fn create(by: Connection, name: &str, role: Role, lifetime_ms: Option<u64>
         name: name.into(),
         role: role.into(),
         hash: TokenHash::of(&format!("berth_{name}")).0.to_be_bytes().to_vec().into(),
-        lifetime_ms,
+        lifetime: lifetime_ms.map(time::duration),
         ..Default::default()
     };
     TokensClient::new(by).create(request).await.map(drop)
@@ -111,13 +112,38 @@ async fn until<T>(probe: impl AsyncFn() -> Option<T>) -> T {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_is_accepted_as_printed_and_can_fetch_the_ca() {
+    let fixture = Fixture::start().await;
+    create(fixture.operator(), "ann", Role::Viewer, None).await.unwrap();
+    let keys = Credentials::open(&fixture.dir.path().join("data").join(KEYS)).unwrap().unwrap();
+    let address = format!("http://{}", fixture.running.server.address());
+    let mut tokens = TokensClient::connect(address).await.unwrap();
+
+    // Like a stock client, set the header without `Bearer`, which would remove the fingerprint.
+    let request = |secret: &str| {
+        let token = with_fingerprint(secret, &keys.fingerprint().to_string());
+        let mut request = tonic::Request::new(v1::WhoAmIRequest {});
+        request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
+        request
+    };
+
+    let reply = tokens.who_am_i(request("berth_ann")).await.unwrap().into_inner();
+    assert_eq!(reply.subject, "acme/ann");
+    assert_eq!(reply.ca_certificate, keys.keyring().ca_pem());
+
+    let rejected = tokens.who_am_i(request("berth_wrong")).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::Unauthenticated);
+    fixture.running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_client_evicts_an_idle_unauthenticated_connection() {
     open_files::raise().unwrap();
     let fixture = Fixture::start().await;
     create(fixture.operator(), "ann", Role::Viewer, None).await.unwrap();
     let keys = Credentials::open(&fixture.dir.path().join("data").join(KEYS)).unwrap().unwrap();
     let address = fixture.running.server.address().to_string();
-    let mut after_tls = Dialer::trusting(keys.fingerprint(), None).unwrap().connect(&address).await.unwrap();
+    let mut after_tls = berth_tls::dialer(keys.fingerprint(), None).unwrap().connect(&address).await.unwrap();
     // The server sends its HTTP/2 settings once it has received the preface.
     after_tls.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
     after_tls.read_u8().await.unwrap();
@@ -197,10 +223,8 @@ async fn token_does_not_outlive_the_token_that_created_it() {
     create(fixture.connect("b"), "c", Role::Admin, Some(2 * HOUR_MS)).await.unwrap_err();
     create(fixture.connect("b"), "c", Role::Admin, None).await.unwrap();
     let tokens = fixture.tokens().await;
-    assert!(
-        tokens.iter().all(|token| token.expires_ms == Some(tokens[0].created_ms + HOUR_MS)),
-        "{tokens:?}"
-    );
+    let expiry = time::timestamp(time::timestamp_ms(tokens[0].created_at) + HOUR_MS);
+    assert!(tokens.iter().all(|token| token.expires_at == Some(expiry)), "{tokens:?}");
 
     let revoke = async |by, keep_created| {
         let tenant = "acme".into();
@@ -223,7 +247,7 @@ async fn last_use_of_a_token_is_listed_and_replicated() {
         create(fixture.operator(), name, Role::Viewer, None).await.unwrap();
     }
     who_am_i(fixture.connect("used")).await.unwrap();
-    let used: Vec<_> = fixture.tokens().await.iter().map(|token| token.last_used_ms.is_some()).collect();
+    let used: Vec<_> = fixture.tokens().await.iter().map(|token| token.last_used_at.is_some()).collect();
     assert_eq!(used, [false, true]);
     let log = fixture.running.server.log();
     until(async || log.latest().state.tables().tokens().get(&TokenHash::of("berth_used"))?.last_used).await;
@@ -274,7 +298,7 @@ async fn viewer_cannot_change_work_or_enter_tasks() {
         "Tasks/Exec",
     ] {
         let status = call(viewer.clone(), &format!("berth.v1.{method}")).await.unwrap_err();
-        // An empty request names no tenant, so only the message shows that the role was the reason.
+        // A hidden tenant has the same code, so only the message shows that the role was the reason.
         assert!(status.message().contains("needs the role"), "{method}: {status}");
         assert_eq!(status.code(), Code::PermissionDenied, "{method}");
     }

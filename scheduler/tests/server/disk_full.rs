@@ -101,7 +101,7 @@ fn request(key: u128, command: Command) -> Request {
 fn tenant() -> Request {
     request(
         1,
-        Command::ApplyTenant(TenantSpec {
+        Command::apply_tenant(TenantSpec {
             name: "t".into(),
             weight: 1,
             limit: [].into(),

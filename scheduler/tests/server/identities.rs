@@ -77,10 +77,10 @@ async fn node_certificate_gives_no_access_to_the_methods_of_users() {
     let caller = cluster.caller(None, Some(&keys));
     let for_nodes = [
         "berth.agent.v1.",
-        "berth.v1.Join/JoinNode",
-        "berth.v1.Join/RenewNode",
-        "berth.v1.Join/BeginLeave",
-        "berth.v1.Join/Leave",
+        "berth.internal.v1.Join/JoinNode",
+        "berth.internal.v1.Join/RenewNode",
+        "berth.internal.v1.Join/BeginLeave",
+        "berth.internal.v1.Join/Leave",
     ];
     for (method, _) in METHODS {
         if !for_nodes.iter().any(|&prefix| method.starts_with(prefix)) {
@@ -169,7 +169,7 @@ async fn node_gets_only_the_work_and_secrets_of_its_tenants() {
     let mut nodes = Vec::new();
     for (key, tenant) in (1..).zip(["acme", "other"]) {
         let spec = TenantSpec { name: tenant.into(), weight: 1, limit: [].into(), notify: Vec::new() };
-        cluster.execute(Command::ApplyTenant(spec)).await;
+        cluster.execute(Command::apply_tenant(spec)).await;
         // Submit first, so that the second tenant's task waits while the first tenant's node has room.
         cluster.run_with_secret(tenant, key).await;
         let binding =

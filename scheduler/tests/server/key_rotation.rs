@@ -24,10 +24,10 @@ async fn retiring_the_ca_locks_out_only_its_certificates() {
     assert!(rejected.message().contains("still depend on it: n1"), "{rejected}");
     let renewed = cluster.renew(&node).await.unwrap().expect("the certificate is from the previous CA");
     assert!(cluster.renew(&renewed).await.unwrap().is_none());
-    call(cluster.caller(None, Some(&stolen)), "berth.v1.Join/ServerKeys").await.unwrap();
+    call(cluster.caller(None, Some(&stolen)), "berth.internal.v1.Join/ServerKeys").await.unwrap();
 
     keys.retire_authorities(retire).await.unwrap();
-    let rejected = call(cluster.caller(None, Some(&stolen)), "berth.v1.Join/ServerKeys").await;
+    let rejected = call(cluster.caller(None, Some(&stolen)), "berth.internal.v1.Join/ServerKeys").await;
     assert_eq!(error_code(rejected), ErrorCode::Token);
     // The servers have reconnected, and tokens from before the rotation still work.
     until("a write", async || cluster.join(&token, "n2").await.is_ok()).await;
@@ -77,6 +77,6 @@ async fn rotation_changes_nothing_while_a_server_is_down() {
 async fn only_members_get_the_keys() {
     let cluster = SecureCluster::three_servers().await;
     let forged = cluster.forged_server(99);
-    let rejected = call(cluster.caller(None, Some(&forged)), "berth.v1.Join/ServerKeys").await;
+    let rejected = call(cluster.caller(None, Some(&forged)), "berth.internal.v1.Join/ServerKeys").await;
     assert_eq!(error_code(rejected), ErrorCode::Denied);
 }

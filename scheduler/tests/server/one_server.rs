@@ -4,6 +4,7 @@
 mod access;
 mod blobs;
 mod bounds;
+mod conventions;
 mod fuzz;
 mod rejections;
 
@@ -15,6 +16,7 @@ use berth_daemon::tasks::Tasks;
 use berth_proto::agent::agents_client::AgentsClient;
 use berth_proto::agent::{self, assignment, from_agent, to_agent};
 use berth_proto::convert::{facts, status};
+use berth_proto::time;
 use berth_proto::v1::jobs_client::JobsClient;
 use berth_proto::v1::runs_client::RunsClient;
 use berth_proto::v1::{self, watch_runs_reply};
@@ -55,6 +57,7 @@ fn config(dir: &tempfile::TempDir) -> Config {
         peer_listen: "127.0.0.1:0".parse().unwrap(),
         insecure: true,
         init_tls: false,
+        grpc_certificate: None,
         bootstrap: Bootstrap::Standalone { cluster: "test".into() },
         leader: leader::Config::default(),
         raft: Settings::default(),
@@ -186,11 +189,15 @@ impl FakeAgent {
 
 async fn submit(cluster: &Cluster, spec: &JobSpec, key: u8) -> v1::SubmitReply {
     let mut jobs = JobsClient::new(cluster.channel.clone());
+    let is_in_doubt = |error: &tonic::Status| {
+        status::from_status(error).is_some_and(|detail| detail.error() == v1::ErrorCode::OutcomeUnknown)
+    };
+
     let started = std::time::Instant::now();
     loop {
         match jobs.submit(submission(spec, true, key)).await {
             // The leader has timed out. Like any client, try again with the same idempotency key.
-            Err(status) if status.code() == tonic::Code::Unknown && started.elapsed() < 3 * DEADLINE => {}
+            Err(status) if is_in_doubt(&status) && started.elapsed() < 3 * DEADLINE => {}
             result => return result.unwrap().into_inner(),
         }
     }
@@ -280,7 +287,7 @@ async fn job_runs_from_submission_to_completion() {
     let request = v1::ListTasksRequest { run: submitted.run.clone(), ..Default::default() };
     let tasks = runs.list_tasks(request).await.unwrap().into_inner().tasks;
     let attempt = &tasks[0].attempts[0];
-    assert_eq!((attempt.memory_peak_bytes, attempt.cpu_ms), (Some(3 << 20), Some(40)));
+    assert_eq!((attempt.memory_peak_bytes, attempt.cpu), (Some(3 << 20), Some(time::duration(40))));
 
     cluster.tasks.begin_shutdown();
     tokio::time::timeout(DEADLINE, cluster.server.join()).await.unwrap().unwrap();

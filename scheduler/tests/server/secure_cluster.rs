@@ -7,17 +7,16 @@ use std::time::{Duration, SystemTime};
 use berth_proto::agent::{self, agents_client::AgentsClient};
 use berth_proto::bearer::Bearer;
 use berth_proto::convert::status;
+use berth_proto::internal::{self, join_client::JoinClient};
 use berth_proto::v1::audit_client::AuditClient;
 use berth_proto::v1::jobs_client::JobsClient;
-use berth_proto::v1::join_client::JoinClient;
 use berth_proto::v1::secrets_client::SecretsClient;
 use berth_proto::v1::{self, ErrorCode};
 use berth_scheduler::config::{Config, KEYS};
 use berth_scheduler::leader;
 use berth_scheduler::server::Server;
 use berth_tls::{
-    CertificateRequest, Connector, CredentialBundle, Credentials, Dialer, Fingerprint, HostKey, Identity,
-    Keyring,
+    CertificateRequest, Connector, CredentialBundle, Credentials, Fingerprint, HostKey, Identity, Keyring,
 };
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, TokenSpec};
@@ -113,7 +112,7 @@ impl SecureCluster {
     pub(crate) fn channel_to(&self, server: usize, keys: Option<&Credentials>) -> Channel {
         let endpoint =
             Channel::from_shared(format!("http://{}", self.servers[server].server.address())).unwrap();
-        endpoint.connect_with_connector_lazy(Connector(Dialer::trusting(self.authority, keys).unwrap()))
+        endpoint.connect_with_connector_lazy(Connector(berth_tls::dialer(self.authority, keys).unwrap()))
     }
 
     pub(crate) fn channel(&self, keys: &Credentials) -> Channel {
@@ -139,7 +138,8 @@ impl SecureCluster {
 
     pub(crate) async fn join_as(&self, caller: Caller, node: &str) -> Result<Credentials, Status> {
         let key = HostKey::create().unwrap();
-        let request = v1::JoinNodeRequest { node: node.into(), public_key: key.public_key().to_vec().into() };
+        let request =
+            internal::JoinNodeRequest { node: node.into(), public_key: key.public_key().to_vec().into() };
         let issued = JoinClient::new(caller).join_node(request).await?.into_inner().issued;
         Ok(self.install(&key, &issued.unwrap()))
     }
@@ -148,12 +148,12 @@ impl SecureCluster {
     pub(crate) async fn renew(&self, keys: &Credentials) -> Result<Option<Credentials>, Status> {
         let key = HostKey::create().unwrap();
         let request =
-            v1::RenewNodeRequest { public_key: key.public_key().to_vec().into(), ..Default::default() };
+            internal::RenewNodeRequest { public_key: key.public_key().to_vec().into(), ..Default::default() };
         let issued = JoinClient::new(self.channel(keys)).renew_node(request).await?.into_inner().issued;
         Ok(issued.map(|issued| self.install(&key, &issued)))
     }
 
-    fn install(&self, key: &HostKey, issued: &v1::IssuedCertificate) -> Credentials {
+    fn install(&self, key: &HostKey, issued: &internal::IssuedCertificate) -> Credentials {
         let certificate = issued.certificate.to_vec();
         let keyring = Keyring::decode(&issued.keyring).unwrap();
         assert!(keyring.signer().is_none() && keyring.secrets_key().is_none(), "a node got private keys");

@@ -66,6 +66,7 @@ fn config(data_dir: PathBuf, peer_listen: SocketAddr, bootstrap: Bootstrap) -> C
         peer_listen,
         insecure: true,
         init_tls: false,
+        grpc_certificate: None,
         bootstrap,
         leader: leader::Config::default(),
         raft: Settings::default(),

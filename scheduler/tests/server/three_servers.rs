@@ -73,7 +73,7 @@ async fn leader_without_quorum_reports_unknown_outcome_in_time() {
     for follower in servers {
         tokio::time::timeout(DEADLINE, follower.server.join()).await.unwrap().unwrap();
     }
-    let tenant = Command::ApplyTenant(TenantSpec {
+    let tenant = Command::apply_tenant(TenantSpec {
         name: "t".into(),
         weight: 1,
         limit: [].into(),
@@ -123,8 +123,9 @@ fn corrupt_log(data_dir: &Path) {
     let mut changed = 0;
     for entry in recovered.entries.iter_mut().filter(|entry| !entry.data.is_empty()) {
         let mut envelope = Envelope::decode(&entry.data).unwrap();
-        if let Command::ApplyTenant(spec) = &mut envelope.command {
-            spec.weight += 1;
+        if let Command::ApplyTenants { tenants, .. } = &mut envelope.command {
+            let (tenant, _) = &mut tenants[0];
+            tenant.spec.weight += 1;
             entry.data = envelope.encode().into();
             changed += 1;
         }
@@ -155,7 +156,7 @@ async fn write_until_compared(running: &Running) {
             progress = (applied(running), Instant::now());
         }
         assert!(progress.1.elapsed() < DEADLINE, "stuck at entry {}", progress.0);
-        let one = || write(&running.server, None, Command::ApplyTenant(tenant("busy")));
+        let one = || write(&running.server, None, Command::apply_tenant(tenant("busy")));
         // Some writes have an unknown outcome when the leader stops. That does not matter here.
         let _ = futures_util::future::join_all((0..256).map(|_| one())).await;
     }
@@ -171,7 +172,7 @@ async fn assert_diverged_member_stops(is_leader: bool) {
     let configs = three_configs(dirs(&dir));
     let mut servers = start_all(&configs).await;
     let at = (leader(&servers).await + 1) % 3;
-    write(&servers[0].server, None, Command::ApplyTenant(tenant("odd"))).await.unwrap();
+    write(&servers[0].server, None, Command::apply_tenant(tenant("odd"))).await.unwrap();
     catch_up(&servers[at], applied(&servers[0])).await;
 
     servers.remove(at).stop().await;
@@ -201,7 +202,7 @@ async fn assert_diverged_member_stops(is_leader: bool) {
     assert!(error.contains("`berth operator remove`"), "the error includes the remedy: {error}");
 
     leader(&healthy).await;
-    write(&healthy[0].server, None, Command::ApplyTenant(tenant("more"))).await.unwrap();
+    write(&healthy[0].server, None, Command::apply_tenant(tenant("more"))).await.unwrap();
     for running in healthy {
         assert_eq!(running.tasks.failure(), None, "healthy members keep running");
         running.stop().await;

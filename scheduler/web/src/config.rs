@@ -1,10 +1,9 @@
 //! Listener configuration.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use berth_daemon::listen;
-use berth_tls::PublicCertificate;
+use berth_tls::{CertificateFiles, PublicCertificate};
 
 use crate::auth::origins::Origin;
 
@@ -18,13 +17,6 @@ pub struct Config {
     pub certificate: Option<CertificateFiles>,
     /// Allows plain HTTP on a non-loopback address.
     pub insecure: bool,
-}
-
-/// PEM files for TLS. They are reloaded every minute, so renewal does not require a restart.
-#[derive(Debug, Clone)]
-pub struct CertificateFiles {
-    pub chain: PathBuf,
-    pub key: PathBuf,
 }
 
 /// An error opening a listener.
@@ -67,7 +59,7 @@ impl Config {
     }
 
     pub(crate) fn read_certificate(&self) -> Result<Option<PublicCertificate>, berth_tls::Error> {
-        self.certificate.as_ref().map(|files| PublicCertificate::read(&files.chain, &files.key)).transpose()
+        self.certificate.as_ref().map(PublicCertificate::read).transpose()
     }
 }
 

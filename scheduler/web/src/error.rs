@@ -4,7 +4,7 @@ use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use berth_client::Error;
-use berth_spec::Code;
+use berth_spec::{Code, Report};
 use serde_json::{Value, json};
 
 use crate::response;
@@ -53,14 +53,16 @@ impl IntoResponse for ApiError {
     }
 }
 
+impl From<Report> for ApiError {
+    fn from(report: Report) -> ApiError {
+        ApiError { status: StatusCode::BAD_REQUEST, error: report.to_json() }
+    }
+}
+
 impl From<Error> for ApiError {
     fn from(source: Error) -> ApiError {
-        let mut error = json!({ "code": source.code(), "message": source.to_string() });
+        let mut error = json!({ "code": berth_json::error_code(&source), "message": source.to_string() });
         let status = match &source {
-            Error::Spec(report) => {
-                error = report.to_json();
-                StatusCode::BAD_REQUEST
-            }
             Error::Invalid { violations, .. } => {
                 error["errors"] = violations
                     .iter()

@@ -21,6 +21,7 @@ mod response;
 mod rest;
 
 pub use auth::LoginMethods;
-pub use config::{CertificateFiles, Config, Error};
+pub use berth_tls::CertificateFiles;
+pub use config::{Config, Error};
 pub use listener::{Listener, WebUi};
 pub use openapi::document as openapi_document;

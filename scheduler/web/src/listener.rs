@@ -14,8 +14,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::spawn_blocking;
-use tokio::time::interval;
 use tokio_io_timeout::TimeoutStream;
 use tower_service::Service;
 
@@ -29,7 +27,6 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time allowed for a client to send the headers of its next request.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
 const BUFFER_BYTES_MAX: usize = 64 << 10;
-const CERTIFICATE_RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 /// The owner of a connection is its network. Reads need no budget, because HTTP/1.1 handles one request at a time.
 pub(crate) const LIMITS: Limits =
     Limits { unauthenticated: 1_024, read_bytes: usize::MAX, authenticated: 2_048, per_owner: 512 };
@@ -52,7 +49,7 @@ impl Listener {
         let (socket, address) =
             listen::bind("the web UI", config.listen, config.insecure || certificate.is_some()).await?;
         let origins = Origins::new(config.origin()?, address, certificate.is_some());
-        Ok(Listener { acceptor: Acceptor { socket, certificate, config }, origins })
+        Ok(Listener { acceptor: Acceptor { socket, certificate }, origins })
     }
 
     /// Returns the URL of the web UI.
@@ -62,6 +59,10 @@ impl Listener {
 
     /// Serves until `tasks` is stopped.
     pub fn serve(self, login_methods: LoginMethods, tasks: &Tasks) -> WebUi {
+        if let Some(certificate) = self.acceptor.certificate.clone() {
+            tasks.spawn_until_stop("web UI certificate", OnFailure::Log, certificate.keep_current());
+        }
+
         let url = self.url();
         let (authenticator, code) = Authenticator::new(login_methods);
         let authenticator = Arc::new(authenticator);
@@ -107,20 +108,14 @@ impl fmt::Debug for WebUi {
 struct Acceptor {
     socket: TcpListener,
     certificate: Option<PublicCertificate>,
-    config: Config,
 }
 
 impl Acceptor {
-    async fn run(mut self, router: Router, tasks: Tasks) {
+    async fn run(self, router: Router, tasks: Tasks) {
         let limiter = Limiter::new("web UI", LIMITS);
-        let mut reloads = interval(CERTIFICATE_RELOAD_INTERVAL);
         loop {
             let (stream, connection) = tokio::select! {
                 accepted = limiter.accept(&self.socket) => accepted,
-                _ = reloads.tick(), if self.certificate.is_some() => {
-                    self.reload_certificate().await;
-                    continue;
-                }
                 () = tasks.stopping() => return,
             };
             let router = router.clone();
@@ -139,17 +134,6 @@ impl Acceptor {
                     tracing::debug!(from = %connection.source(), %error, "web UI connection closed");
                 }
             });
-        }
-    }
-
-    async fn reload_certificate(&mut self) {
-        let config = self.config.clone();
-        let Ok(read) = spawn_blocking(move || config.read_certificate()).await else { return };
-        match read {
-            Ok(certificate) => self.certificate = certificate,
-            Err(error) => {
-                tracing::warn!(%error, "cannot reload the web UI certificate; using the previous one")
-            }
         }
     }
 }

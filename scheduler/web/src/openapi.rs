@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use axum::http::Method;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
-use berth_json::{Schemas, comment, enum_values};
+use berth_json::{Schemas, TimeType, description, enum_values, key};
 use prost_reflect::{FieldDescriptor, Kind};
 use serde_json::{Value, json};
 
@@ -55,7 +55,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
     let mut parameters = Vec::new();
     let mut in_body = Vec::new();
     for field in fields::settable(&method.input()) {
-        let name = field.name();
+        let name = key(&field);
         let schema = schema(&field);
         if route.path.contains(&format!("{{{name}}}")) {
             parameters.push(json!({ "name": name, "in": "path", "required": true, "schema": schema }));
@@ -85,7 +85,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
     let mut operation = json!({
         "operationId": route.method.replace('/', "_"),
         "tags": [method.parent_service().name()],
-        "description": comment(&method.parent_file(), method.path()),
+        "description": description(&method.parent_file(), method.path(), &method.options()),
         "parameters": parameters,
         "responses": {
             "200": { "description": "Success.", "content": content },
@@ -175,7 +175,7 @@ fn plain_object(fields: &[(&str, &str)]) -> Value {
 }
 
 fn object(fields: Vec<FieldDescriptor>) -> Value {
-    let properties: Value = fields.iter().map(|field| (field.name(), schema(field))).collect();
+    let properties: Value = fields.iter().map(|field| (key(field), schema(field))).collect();
     json!({ "type": "object", "properties": properties, "additionalProperties": false })
 }
 
@@ -188,17 +188,24 @@ fn schema(field: &FieldDescriptor) -> Value {
         Kind::Message(spec) if spec.name() == fields::SPEC => {
             json!({ "type": ["string", "object"], "title": "A job spec, as a YAML string or as an object that matches `berth schema`" })
         }
-        Kind::Message(inner) => object(fields::settable(&inner).collect()),
+        Kind::Message(mask) if mask.name() == fields::MASK => {
+            json!({ "type": ["array", "string"], "items": { "type": "string" }, "title": "Paths, as a list or separated by commas" })
+        }
+        Kind::Message(inner) if TimeType::of(field).is_none() => object(fields::settable(&inner).collect()),
         Kind::Enum(enumeration) => {
             let names: Value = enum_values(&enumeration).into_iter().map(|(word, _)| word).collect();
             json!({ "type": "string", "enum": names })
         }
         Kind::Bool => json!({ "type": "boolean" }),
-        Kind::Uint32 | Kind::Uint64 => json!({ "type": "integer", "format": "int64", "minimum": 0 }),
+        Kind::Double => json!({ "type": "number" }),
+        // The remaining messages are times.
+        Kind::Uint32 | Kind::Uint64 | Kind::Message(_) => {
+            json!({ "type": "integer", "format": "int64", "minimum": 0 })
+        }
         _ => json!({ "type": "string" }),
     };
     let mut schema = if field.is_list() { json!({ "type": "array", "items": single }) } else { single };
-    schema["description"] = comment(&field.parent_file(), field.path()).into();
+    schema["description"] = description(&field.parent_file(), field.path(), &field.options()).into();
     schema
 }
 
@@ -223,23 +230,39 @@ mod tests {
         }
     }
 
-    /// Requests are parsed without the `(json)` options that responses use, and support fewer types.
+    /// Requests support fewer types and `(json)` options than responses.
     #[test]
-    fn request_fields_have_supported_types_and_no_json_key_overrides() {
+    fn request_fields_have_supported_types_and_are_not_flattened() {
         let option = berth_json::DESCRIPTORS.get_extension_by_name("berth.v1.json").unwrap();
         let mut messages: Vec<_> = ROUTES.iter().map(|route| route.descriptor().input()).collect();
         while let Some(message) = messages.pop() {
             for field in fields::settable(&message) {
                 let options = field.options().get_extension(&option).as_message().unwrap().transcode_to();
-                let JsonOptions { name, flatten, .. } = options.unwrap();
-                assert!(name.is_empty() && !flatten, "{}", field.full_name());
+                let JsonOptions { flatten, .. } = options.unwrap();
+                assert!(!flatten, "{}", field.full_name());
                 match field.kind() {
+                    Kind::Message(_) if TimeType::of(&field).is_some() => {}
                     Kind::Message(inner) => messages.extend((inner.name() != fields::SPEC).then_some(inner)),
-                    Kind::String | Kind::Bool | Kind::Uint32 | Kind::Uint64 | Kind::Enum(_) => {}
+                    Kind::String
+                    | Kind::Bool
+                    | Kind::Uint32
+                    | Kind::Uint64
+                    | Kind::Double
+                    | Kind::Enum(_) => {}
                     other => panic!("{} has the unsupported type {other:?}", field.full_name()),
                 }
             }
         }
+    }
+
+    #[test]
+    fn unstable_methods_and_fields_are_marked() {
+        let document = document();
+        let is_marked =
+            |element: &Value| element["description"].as_str().unwrap().starts_with("**Unstable.**");
+        assert!(is_marked(&document["paths"]["/v1/upgrade"]["get"]));
+        assert!(is_marked(&document["components"]["schemas"]["StatusReply"]["properties"]["state_hash"]));
+        assert!(!is_marked(&document["paths"]["/v1/runs"]["get"]));
     }
 
     #[test]

@@ -176,10 +176,7 @@ impl Call {
 
 /// Parses the `Idempotency-Key` header.
 fn parse_key(text: &str) -> Result<IdempotencyKey, ApiError> {
-    let digits = text.trim_matches('"').replace('-', "");
-    let uuid = u128::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 32);
-    let key = uuid.map(|uuid| IdempotencyKey::new(uuid.to_be_bytes())).or_else(|| digits.parse().ok());
-    key.ok_or_else(|| {
+    text.trim_matches('"').parse().map_err(|_| {
         ApiError::invalid(
             "invalid Idempotency-Key: expected a UUID, or the key from an earlier error response",
         )

@@ -100,7 +100,7 @@ describe("the login link", () => {
       method: "POST",
       mode: "no-cors",
       credentials: "include",
-      body: '{"tenant":{"name":"evil","weight":1}}',
+      body: '{"tenants":[{"name":"evil"}]}',
     };
     await page.evaluate((request) => fetch(...request).catch(() => {}), [target, forged]);
     assert.equal((await suite.cluster.request("GET", "tenants/evil")).status, 404);

@@ -10,8 +10,9 @@ import { describe, it } from "node:test";
 import { setUp } from "./support/browser.js";
 import { fake, httpRequest, shell, until } from "./support/cluster.js";
 
-/** Paths that need a query, or a job with data or events. */
+/** Paths that need a query, an action, or a job with data or events. */
 const CONCRETE_PATHS = {
+  "/v1/batches/{id}/{action}": "/v1/batches/1/pause",
   "/v1/lineage": "/v1/lineage?tenant=acme&subject=hello-data",
   "/v1/jobs/{tenant}/{job}/repair": "/v1/jobs/acme/hello-data/repair?window=2026-03-01",
   "/v1/jobs/{tenant}/{job}/events": "/v1/jobs/acme/hello-events/events",
@@ -28,7 +29,8 @@ function assertConforms(value, schema, path) {
   if (schema.anyOf) return assertConforms(value, schema.anyOf[value === null ? 1 : 0], path);
   const type =
     value === null ? "null" : Array.isArray(value) ? "array" : Number.isInteger(value) ? "integer" : typeof value;
-  assert.ok([schema.type].flat().includes(type), `${path} is ${type}, not ${schema.type}`);
+  const types = [schema.type].flat().flatMap((name) => (name === "number" ? [name, "integer"] : name));
+  assert.ok(types.includes(type), `${path} is ${type}, not ${schema.type}`);
   assert.ok(schema.enum?.includes(value) ?? true, `${path} is ${value}, not one of ${schema.enum}`);
   for (const name of schema.required ?? []) assert.ok(name in value, `${path}.${name} is missing`);
   for (const [name, inner] of typeof value === "object" ? Object.entries(value ?? {}) : []) {
@@ -182,6 +184,17 @@ describe("REST", () => {
       ["msg-1", "first"],
     );
     assert.equal((await cluster.rest("GET", "runs?job=hello-events&tenant=acme")).items.length, 2);
+  });
+
+  it("keeps what an update does not mention, and clears what its mask names", async () => {
+    const apply = async (fields, update_mask) => {
+      await cluster.rest("POST", "tenants", { tenants: [{ name: "merged", ...fields }], update_mask });
+      const { weight, limit } = await cluster.rest("GET", "tenants/merged");
+      return { weight, limit };
+    };
+    await apply({ weight: 0.5, limit: { memory: 2 ** 30 } });
+    assert.deepEqual(await apply({ limit: { cpu: 100 } }), { weight: 0.5, limit: { cpu: 100, memory: 2 ** 30 } });
+    assert.deepEqual(await apply({}, "weight,limit.memory"), { weight: 1, limit: { cpu: 100 } });
   });
 
   it("updates cluster settings", async () => {

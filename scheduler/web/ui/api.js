@@ -6,6 +6,7 @@ export const CSRF_KEY = "berth.csrf";
 export const SIGNED_OUT = "berth:signed-out";
 
 const ATTEMPTS_MAX = 3;
+const PAGE_SIZE_MAX = 1000;
 const RETRY_MS = 200;
 
 let clockOffset = 0;
@@ -74,6 +75,17 @@ async function errorOf(response) {
 }
 
 export const request = async (method, target, body) => (await send(method, target, body)).json();
+
+/** Returns the items on all pages of a list. */
+export async function requestAll(parts, query) {
+  const items = [];
+  let page;
+  do {
+    page = await request("GET", api(parts, { ...query, page_size: PAGE_SIZE_MAX, page_token: page?.next_page_token }));
+    items.push(...page.items);
+  } while (page.next_page_token);
+  return items;
+}
 
 /** Sends one POST request with a bearer token instead of the session. It is never repeated. */
 export async function postWithToken(target, token, body) {

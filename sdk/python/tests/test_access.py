@@ -1,10 +1,10 @@
 import asyncio
 import ssl
 import subprocess
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
-from blake3 import blake3
 from cluster import Cluster, shell
 
 import berth
@@ -61,7 +61,7 @@ def test_rejects_server_with_copied_ca_certificate(tmp_path: Path) -> None:
     (tmp_path / "chain").write_text(certificate("server.berth.internal") + ca)
     impostor = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     impostor.load_cert_chain(tmp_path / "chain", tmp_path / "key")
-    token = f"berth_secret.{blake3(ssl.PEM_cert_to_DER_cert(ca)).hexdigest(16)}"
+    token = f"berth_secret.{sha256(ssl.PEM_cert_to_DER_cert(ca)).hexdigest()[:32]}"
 
     async def request() -> None:
         server = await asyncio.get_running_loop().create_server(

@@ -138,6 +138,8 @@ def test_calendars(client: berth.Client) -> None:
     client.set_calendar("de", ["2027-01-01"], weekdays=["sun"])
     [calendar] = client.calendars()
     assert (calendar.name, calendar.weekdays, calendar.holidays[0].year) == ("de", ["sun"], 2027)
+    client.set_calendar("de", [])
+    assert list(client.calendars()) == [berth.Calendar("acme", "de", ["sun"], [])]
     client.delete_calendar("de")
     with pytest.raises(berth.NotFound):
         client.delete_calendar("de")

@@ -13,6 +13,7 @@ from berth import _runs
 from berth._logs import LogReader
 from berth._pool import Pool
 from berth._retry import NextAttempt, RetryState, TransportError
+from berth.v1 import runs_pb2, stubs
 from berth.v1.errors_pb2 import ErrorDetail
 from berth.v1.logs_pb2 import LogChunk, LogEnd
 
@@ -141,7 +142,8 @@ def test_reports_gap_of_unknown_size(client: berth.Client, monkeypatch: pytest.M
 
 
 def grpc_error(error: str, leader: str = "", after_ms: int = 0) -> GRPCError:
-    detail = ErrorDetail(error=f"ERROR_CODE_{error}", leader_address=leader, retry_after_ms=after_ms)
+    detail = ErrorDetail(error=f"ERROR_CODE_{error}", leader_address=leader)
+    detail.retry_after.FromMilliseconds(after_ms)
     return GRPCError(Status.UNAVAILABLE, error, detail)
 
 
@@ -164,6 +166,79 @@ def test_only_waiting_calls_wait_for_the_resume(
     assert client.wait(run.id).id == run.id
     errors.append(grpc_error("AWAITING_RESUME", after_ms=1))
     assert [line.text for line in client.logs(run, follow=True)] == ["done"]
+
+
+def test_only_waits_and_streams_outlast_an_outage(
+    client: berth.Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    run = client.run(shell("outlasted", "echo done"))
+    attempt = Pool._attempt
+    errors: list[GRPCError] = []
+
+    def interrupted(*arguments: Any) -> object:
+        if errors:
+            raise errors.pop()
+        return attempt(*arguments)
+
+    def begin_outage() -> None:
+        # Each of these errors uses up a whole deadline.
+        errors[:] = [grpc_error("OVERLOADED", after_ms=100_000) for _ in range(3)]
+
+    monkeypatch.setattr(Pool, "_attempt", interrupted)
+    monkeypatch.setattr("berth._pool._RECONNECT_DELAY_S", 0)
+
+    begin_outage()
+    assert client.wait(run) == run
+    assert caplog.text.count("lost contact") == 1
+
+    begin_outage()
+    assert [line.text for line in client.logs(run, follow=True)] == ["done"]
+
+    begin_outage()
+    with pytest.raises(berth.NotFound):
+        client.wait_for_service("absent")
+
+    begin_outage()
+    with pytest.raises(berth.Unavailable):
+        client.get(run)
+    with pytest.raises(berth.Unavailable):
+        client.cancel(run)
+
+
+def test_wait_outlasts_the_restart_of_its_only_server(
+    client: berth.Client, cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    run = client.start(shell("restarted", cluster.gate("restarted")))
+    server = cluster.leader_first()[-1]
+
+    with berth.Client(server, token=cluster.token, timeout=2) as watcher:
+        changes = watcher.watch(run)
+        assert not next(changes).ended
+
+        cluster.kill(server)
+        try:
+            wait_until("the client's deadline", lambda: "lost contact" in caplog.text)
+        finally:
+            cluster.start_server(server)
+            cluster.open("restarted")
+        assert list(changes)[-1].status == "succeeded"
+
+
+def test_wait_fails_if_no_server_has_ever_answered() -> None:
+    with pytest.raises(berth.Unavailable, match="connection refused"):
+        berth.Client(free_address(), timeout=0.3).wait("0", timeout=30)
+
+
+def test_broken_stream_of_a_stub_is_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def broken(*_: object) -> AsyncIterator[runs_pb2.WatchRunsReply]:
+        yield runs_pb2.WatchRunsReply()
+        raise TransportError("connection lost", sent=True)
+
+    monkeypatch.setattr(Pool, "_attempt", broken)
+    replies = berth.Client(["a:1", "b:1"]).stream(stubs.Runs.Watch, runs_pb2.WatchRunsRequest())
+    next(replies)
+    with pytest.raises(berth.Unavailable, match="connection lost"):
+        next(replies)
 
 
 def test_tries_leader_hint_first_and_all_servers_before_backoff() -> None:

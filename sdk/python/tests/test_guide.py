@@ -18,6 +18,12 @@ def test_guide_prints_documented_output(cluster: Cluster, tmp_path: Path) -> Non
     assert process.stdout == "".join(blocks("text"))
 
 
+def test_example_for_developers_runs(cluster: Cluster, tmp_path: Path) -> None:
+    (tmp_path / "hello.yaml").write_text(blocks("yaml", "grpc.md")[0])
+    (tmp_path / "example.py").write_text(blocks("python", "grpc.md")[0])
+    cluster.check(tmp_path, "python example.py", "succeeded\nsay | hello\n")
+
+
 def test_jobs_of_the_guide_run(cluster: Cluster, tmp_path: Path) -> None:
     example, *others = blocks("python", "python.md")
     assert example == (ROOT / "examples/sales/flows.py").read_text()

@@ -4,6 +4,7 @@ import pickle
 import pytest
 
 import berth
+from berth.v1.services_pb2 import ROLLOUT_STATE_REVERTED
 
 
 def worker(script: str, min_healthy: str = "0s", canary: int = 0) -> berth.Spec:
@@ -34,7 +35,7 @@ def test_manages_a_service(client: berth.Client) -> None:
 
     with pytest.raises(berth.UpdateFailed, match="exit code 3") as raised:
         wait(client.apply(worker("exit 3", min_healthy="1m")))
-    assert pickle.loads(pickle.dumps(raised.value)).service.view.update.state == "reverted"
+    assert pickle.loads(pickle.dumps(raised.value)).service.view.update.state == ROLLOUT_STATE_REVERTED
     with pytest.raises(berth.Conflict, match="superseded"):
         wait(first)
 

@@ -2,21 +2,19 @@
 
 use std::time::Duration;
 
-use berth_proto::bearer::{self, PREFIX};
-use berth_proto::convert::ProtoEnum;
-use berth_proto::v1::audit_client::AuditClient;
-use berth_proto::v1::secrets_client::SecretsClient;
-use berth_proto::v1::tokens_client::TokensClient;
-use berth_proto::v1::{
+use berth_api::bearer::{self, PREFIX};
+use berth_api::time;
+use berth_api::v1::audit_client::AuditClient;
+use berth_api::v1::secrets_client::SecretsClient;
+use berth_api::v1::tokens_client::TokensClient;
+use berth_api::v1::{
     AuditEventView, CreateTokenRequest, DeleteSecretRequest, ListAuditEventsRequest, ListSecretsRequest,
-    ListTokensRequest, NodeBinding, RevokeTokenRequest, SecretView, SetSecretRequest, TokenView, WhoAmIReply,
-    WhoAmIRequest,
+    ListTokensRequest, NodeBinding, RevokeTokenRequest, Role, SecretView, SetSecretRequest, TokenView,
+    WhoAmIReply, WhoAmIRequest,
 };
-use berth_types::id::TokenHash;
-use berth_types::model::Role;
 
 use crate::client::idempotency_key::IdempotencyKey;
-use crate::client::pagination::Pages;
+use crate::client::pagination::{PAGE_SIZE_MAX, Pages};
 use crate::client::{Client, call};
 use crate::error::Error;
 
@@ -52,7 +50,7 @@ pub enum CreatedTokens {
 /// Generates a token secret. Returns the secret and the hash to send to the servers.
 pub fn generate_token() -> (String, Vec<u8>) {
     let secret = format!("{PREFIX}{}{}", IdempotencyKey::random(), IdempotencyKey::random());
-    let hash = TokenHash::of(&secret).0.to_be_bytes().to_vec();
+    let hash = bearer::hash_secret(&secret).to_vec();
     (secret, hash)
 }
 
@@ -77,11 +75,9 @@ impl Client {
         let request = CreateTokenRequest {
             tenant: options.tenant,
             name: options.name,
-            role: options.role.to_proto(),
+            role: options.role.into(),
             hash: hash.into(),
-            lifetime_ms: options
-                .lifetime
-                .map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
+            lifetime: options.lifetime.map(time::from_std),
             idempotency_key: key.wire(),
             node: terms.node,
             binding: terms.binding,
@@ -92,8 +88,17 @@ impl Client {
 
     /// Lists a tenant's tokens, or all visible tokens if `tenant` is empty.
     pub async fn tokens(&self, tenant: &str) -> Result<Vec<TokenView>, Error> {
-        let request = ListTokensRequest { tenant: tenant.to_owned(), stale_ok: self.stale_ok() };
-        Ok(self.read(call!(TokensClient::list, request)).await?.tokens)
+        let pages = Pages::new(self, tenant.to_owned(), |client, tenant, page_token| async move {
+            let request = ListTokensRequest {
+                tenant,
+                page_size: PAGE_SIZE_MAX,
+                page_token,
+                stale_ok: client.stale_ok(),
+            };
+            let reply = client.read(call!(TokensClient::list, request)).await?;
+            Ok((reply.tokens, reply.next_page_token))
+        });
+        pages.collect().await
     }
 
     /// Revokes a token. `tenant` is empty for a cluster-wide token. Returns the names of the other tokens that were
@@ -140,8 +145,17 @@ impl Client {
 
     /// Lists a tenant's secrets without their values, or all visible secrets if `tenant` is empty.
     pub async fn secrets(&self, tenant: &str) -> Result<Vec<SecretView>, Error> {
-        let request = ListSecretsRequest { tenant: tenant.to_owned(), stale_ok: self.stale_ok() };
-        Ok(self.read(call!(SecretsClient::list, request)).await?.secrets)
+        let pages = Pages::new(self, tenant.to_owned(), |client, tenant, page_token| async move {
+            let request = ListSecretsRequest {
+                tenant,
+                page_size: PAGE_SIZE_MAX,
+                page_token,
+                stale_ok: client.stale_ok(),
+            };
+            let reply = client.read(call!(SecretsClient::list, request)).await?;
+            Ok((reply.secrets, reply.next_page_token))
+        });
+        pages.collect().await
     }
 
     /// Deletes a secret. Tasks that need it can no longer start, so this is rejected while jobs reference it
@@ -165,7 +179,8 @@ impl Client {
     pub fn audit_events(&self, tenant: &str, since_ms: u64) -> Pages<AuditEventView> {
         Pages::new(self, tenant.to_owned(), move |client, tenant, page_token| async move {
             let stale_ok = client.stale_ok();
-            let request = ListAuditEventsRequest { tenant, since_ms, page_size: 0, page_token, stale_ok };
+            let since = (since_ms > 0).then_some(time::timestamp(since_ms));
+            let request = ListAuditEventsRequest { tenant, since, page_size: 0, page_token, stale_ok };
             let reply = client.read(call!(AuditClient::list, request)).await?;
             Ok((reply.audit_events, reply.next_page_token))
         })

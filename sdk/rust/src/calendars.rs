@@ -1,24 +1,32 @@
 //! Business calendars, which schedules refer to in `business_days`.
 
-use berth_proto::v1::calendars_client::CalendarsClient;
-use berth_proto::v1::{
+use berth_api::v1::calendars_client::CalendarsClient;
+use berth_api::v1::{
     CalendarView, DeleteCalendarRequest, GetCalendarRequest, ListCalendarsRequest, SetCalendarRequest,
 };
 
 use crate::client::idempotency_key::IdempotencyKey;
 use crate::client::pagination::Pages;
-use crate::client::{Client, call};
+use crate::client::{Client, call, update_mask};
 use crate::error::Error;
 
 impl Client {
-    /// Creates or replaces a calendar, and reschedules the jobs that use it. No weekdays means Monday to Friday.
+    /// Creates or updates a calendar, and reschedules the jobs that use it. The default is Monday to Friday.
+    /// `paths` is an [update mask](Client#updates).
     ///
     /// # Errors
     /// Returns [`Error::Invalid`] if the name, a weekday or a date is invalid.
-    pub async fn set_calendar(&self, calendar: CalendarView) -> Result<(), Error> {
+    pub async fn set_calendar(&self, calendar: CalendarView, paths: &[String]) -> Result<(), Error> {
         let key = IdempotencyKey::random();
         let CalendarView { tenant, name, weekdays, holidays } = calendar;
-        let request = SetCalendarRequest { tenant, name, weekdays, holidays, idempotency_key: key.wire() };
+        let request = SetCalendarRequest {
+            tenant,
+            name,
+            weekdays,
+            holidays,
+            update_mask: update_mask(paths),
+            idempotency_key: key.wire(),
+        };
         self.write(key, call!(CalendarsClient::set, request)).await.map(drop)
     }
 

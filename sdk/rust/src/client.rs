@@ -13,8 +13,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_proto::bearer::Bearer;
-use berth_proto::convert::status::RETRY_AWAITING_RESUME_MS;
+use berth_api::FieldMask;
+use berth_api::bearer::Bearer;
+use berth_api::status::RETRY_AWAITING_RESUME_MS;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
@@ -25,6 +26,9 @@ use crate::client::idempotency_key::{IdempotencyKey, WriteKey};
 use crate::client::status::{Failover, Verdict, classify};
 use crate::error::{Error, Rejection, ServerFailure};
 use crate::retry::{Candidates, Failure, GiveUp, RetryState};
+
+/// The pause of a reconnecting client after a whole deadline has passed without a response.
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// Builds a closure that sends a clone of `request` over a connection: `call!(JobsClient::stop, request)`.
 macro_rules! call {
@@ -54,11 +58,16 @@ pub(crate) use call;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Updates
+/// Methods that take `paths` keep the settings that the caller does not mention. If `paths` is empty, the fields and
+/// map keys that are set change. Otherwise exactly the listed fields change, and one without a value is reset: `limit`
+/// replaces that map, `limit.memory` sets or removes one key, and `*` replaces everything.
 #[derive(Debug, Clone)]
 pub struct Client {
     pool: Arc<EndpointPool>,
     stale_ok: bool,
-    waits_for_resume: bool,
+    reconnects: bool,
     /// The credentials of the caller whose requests this client forwards.
     relayed: Option<Arc<Bearer>>,
 }
@@ -73,7 +82,7 @@ impl Client {
         Ok(Client {
             pool: Arc::new(EndpointPool::new(config)?),
             stale_ok: false,
-            waits_for_resume: false,
+            reconnects: false,
             relayed: None,
         })
     }
@@ -85,10 +94,20 @@ impl Client {
         Client { stale_ok: true, ..self.clone() }
     }
 
-    /// Returns a client whose reads wait for the resume, however long it takes, instead of failing with
-    /// [`Error::AwaitingResume`].
-    pub(crate) fn waiting_for_resume(&self) -> Client {
-        Client { waits_for_resume: true, ..self.clone() }
+    /// Returns a client whose reads outlast an outage, for use in a polling loop. Waits, watches and followed logs
+    /// already do.
+    ///
+    /// Once any server has responded to this client or a clone, a read is retried until its future is dropped,
+    /// instead of failing with [`Error::Unreachable`], [`Error::NoLeader`], [`Error::Overloaded`] or
+    /// [`Error::AwaitingResume`]. Writes keep their deadline. [`Client::exec`], [`Client::files`] and
+    /// [`Client::snapshot`] cannot resume a broken stream.
+    #[must_use]
+    pub fn reconnecting(&self) -> Client {
+        Client { reconnects: true, ..self.clone() }
+    }
+
+    pub(crate) fn is_reconnecting(&self) -> bool {
+        self.reconnects
     }
 
     /// Returns a client that sends requests on behalf of a caller at address `from`, using the caller's
@@ -212,7 +231,7 @@ impl Client {
                     Verdict::no_response(format!("no response within {} ms", timeout.as_millis()), true)
                 }
             };
-            let may_wait = self.waits_for_resume && state.key.is_none();
+            let may_wait = self.reconnects && state.key.is_none() && !state.once;
             if may_wait
                 && matches!(&verdict, Verdict::Rejected(error) if matches!(**error, Error::AwaitingResume(_)))
             {
@@ -220,11 +239,30 @@ impl Client {
                 tokio::time::sleep(Duration::from_millis(RETRY_AWAITING_RESUME_MS)).await;
                 // The deadline limits outages, and this server has responded.
                 state.started = Instant::now();
-            } else {
-                state.handle_failure(verdict).await?;
+                continue;
             }
+
+            let Err(error) = state.handle_failure(verdict).await else { continue };
+            let is_outage = matches!(
+                error,
+                Error::Unreachable { .. } | Error::NoLeader { .. } | Error::Overloaded { .. }
+            );
+            if !(may_wait && is_outage && self.has_responded()) {
+                return Err(error);
+            }
+
+            self.pool.report_outage(state.responses_before, &error);
+            tokio::time::sleep(RECONNECT_DELAY.min(self.config().deadline)).await;
+
+            // Continue with the next server, because frozen ones can use up the whole deadline.
+            let retry = RetryState::new(Arc::clone(state.retry.server()), false);
+            state = PendingRequest { retry, ..PendingRequest::new(state.pool, None) };
         }
     }
+}
+
+pub(crate) fn update_mask(paths: &[String]) -> Option<FieldMask> {
+    (!paths.is_empty()).then(|| FieldMask { paths: paths.to_vec() })
 }
 
 /// The state of one request across its attempts.
@@ -234,6 +272,8 @@ struct PendingRequest<'a> {
     /// If true, the request is never retried once it may have reached a server.
     once: bool,
     started: Instant,
+    /// The pool's count of responses when the request started.
+    responses_before: u64,
     /// True if no server was listening at any address tried so far.
     all_refused: Option<bool>,
     retry: RetryState<Arc<Endpoint>>,
@@ -249,6 +289,7 @@ impl PendingRequest<'_> {
             key,
             once: false,
             started: Instant::now(),
+            responses_before: pool.responses(),
             all_refused: None,
             retry,
             tried: Vec::new(),

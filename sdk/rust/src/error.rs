@@ -3,11 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use berth_types::code::Code;
-
 use crate::client::idempotency_key::IdempotencyKey;
 
-/// An error from a request. [`Error::code`] returns its code in the error catalog.
+/// An error from a request.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -27,9 +25,6 @@ pub enum Error {
     /// The cluster stayed overloaded until the deadline. The request was not applied.
     #[error("{message}")]
     Overloaded { message: String, retry_after: Duration },
-    /// The spec failed to parse. No request was sent.
-    #[error("{}", .0.summary())]
-    Spec(Box<berth_spec::Report>),
     /// The request has invalid fields.
     #[error("{message}")]
     Invalid { message: String, violations: Vec<Violation> },
@@ -136,38 +131,33 @@ pub enum ObjectKind {
 }
 
 impl Error {
-    /// Returns the error code, which is the same in the CLI, the API and the web UI.
-    pub fn code(&self) -> &str {
-        let (rejection, default) = match self {
-            Error::Endpoint { .. } | Error::Unreachable { .. } => return Code::Unreachable.as_str(),
-            Error::NoLeader { .. } => return Code::NoLeader.as_str(),
-            Error::Overloaded { .. } => return Code::Overloaded.as_str(),
-            Error::OutcomeUnknown { .. } => return Code::OutcomeUnknown.as_str(),
-            Error::Malformed { .. } => return Code::Internal.as_str(),
-            Error::Spec(report) => {
-                return match report.diagnostics.as_slice() {
-                    [only] => only.code.as_str(),
-                    _ => Code::Several.as_str(),
-                };
-            }
+    /// Returns the code that the server gave this error, such as `E802`. `berth explain` describes it. An error
+    /// that arose in the client, such as a missed deadline, has none.
+    pub fn code(&self) -> Option<&str> {
+        let code = match self {
+            Error::Endpoint { .. }
+            | Error::Unreachable { .. }
+            | Error::NoLeader { .. }
+            | Error::Overloaded { .. }
+            | Error::OutcomeUnknown { .. }
+            | Error::Malformed { .. } => return None,
             Error::Invalid { violations, .. } => {
-                return violations
-                    .iter()
-                    .find(|v| !v.warning)
-                    .map_or(Code::Invalid.as_str(), |first| first.code.as_str());
+                &violations.iter().find(|violation| !violation.warning)?.code
             }
-            Error::NotFound { rejection, .. } | Error::Denied(rejection) => (rejection, Code::NotVisible),
-            Error::Token(rejection) | Error::NodeLeft(rejection) => (rejection, Code::Token),
-            Error::NeverFits(rejection) => (rejection, Code::NeverFits),
-            Error::Conflict(rejection) => (rejection, Code::Conflict),
-            Error::KeyReused(rejection) => (rejection, Code::KeyReused),
-            Error::AmbiguousRun(rejection) => (rejection, Code::AmbiguousRun),
-            Error::Full(rejection) => (rejection, Code::Full),
-            Error::LogsUnavailable(rejection) => (rejection, Code::LogsUnavailable),
-            Error::AwaitingResume(rejection) => (rejection, Code::AwaitingResume),
-            Error::Internal(rejection) => (rejection, Code::Internal),
+            Error::NotFound { rejection, .. }
+            | Error::Denied(rejection)
+            | Error::Token(rejection)
+            | Error::NodeLeft(rejection)
+            | Error::NeverFits(rejection)
+            | Error::Conflict(rejection)
+            | Error::KeyReused(rejection)
+            | Error::AmbiguousRun(rejection)
+            | Error::Full(rejection)
+            | Error::LogsUnavailable(rejection)
+            | Error::AwaitingResume(rejection)
+            | Error::Internal(rejection) => &rejection.code,
         };
-        if rejection.code.is_empty() { default.as_str() } else { &rejection.code }
+        (!code.is_empty()).then_some(code.as_str())
     }
 
     /// Returns true if the request may succeed later and is safe to retry. After [`Error::OutcomeUnknown`],

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use berth_proto::v1::history_client::HistoryClient;
-use berth_proto::v1::{
+use berth_api::time;
+use berth_api::v1::history_client::HistoryClient;
+use berth_api::v1::{
     GetGridReply, GetGridRequest, GetServiceUsageRequest, GetTaskUsageRequest, GetUsageHistoryRequest,
     TaskRef, UsageHistory,
 };
@@ -51,8 +52,8 @@ impl Client {
         service: &str,
         period: Duration,
     ) -> Result<UsageHistory, Error> {
-        let GetUsageHistoryRequest { name, period_ms } = usage_request(service, period);
-        let request = GetServiceUsageRequest { tenant: tenant.to_owned(), name, period_ms };
+        let GetUsageHistoryRequest { name, period } = usage_request(service, period);
+        let request = GetServiceUsageRequest { tenant: tenant.to_owned(), name, period };
         self.read(call!(HistoryClient::get_service_usage, request)).await
     }
 
@@ -77,6 +78,6 @@ impl Client {
 
 fn usage_request(name: &str, period: Duration) -> GetUsageHistoryRequest {
     // Zero would select the server's default.
-    let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX).max(1);
-    GetUsageHistoryRequest { name: name.to_owned(), period_ms }
+    let period = Some(time::from_std(period.max(Duration::from_millis(1))));
+    GetUsageHistoryRequest { name: name.to_owned(), period }
 }

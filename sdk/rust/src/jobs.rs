@@ -7,30 +7,31 @@ pub(crate) mod spec;
 pub(crate) mod upload;
 mod versions;
 
-use berth_proto::convert;
-use berth_proto::v1::events_client::EventsClient;
-use berth_proto::v1::jobs_client::JobsClient;
-use berth_proto::v1::{
+use berth_api::time;
+use berth_api::v1::events_client::EventsClient;
+use berth_api::v1::jobs_client::JobsClient;
+use berth_api::v1::{
     DeleteJobRequest, EmitReply, EmitRequest, EmitSignedRequest, GetJobRequest, JobInstanceView, JobSource,
-    JobView, ListEventsReply, ListEventsRequest, ListJobInstancesRequest, ListJobsRequest, Pause,
+    JobSpec, JobView, ListEventsReply, ListEventsRequest, ListJobInstancesRequest, ListJobsRequest, Pause,
     PauseJobRequest, StopJobRequest, SubmitRequest,
 };
-use berth_types::job_spec::JobSpec;
 
 use crate::client::idempotency_key::{IdempotencyKey, WriteKey};
 use crate::client::pagination::Pages;
 use crate::client::{Client, call};
 use crate::error::Error;
-use crate::jobs::spec::too_large;
 
 /// Default number of recent schedule outcomes (whether each scheduled time ran or was skipped) to return with
 /// a job.
 const DEFAULT_OUTCOMES: u32 = 20;
 
+/// The number of events that [`Client::events`] returns.
+const RECENT_EVENTS: u32 = 200;
+
 /// A submission that registers a spec, starts a run, or does both atomically.
 ///
 /// ```no_run
-/// # async fn example(client: berth_client::Client, spec: berth_client::JobSpec) -> Result<(), berth_client::Error> {
+/// # async fn example(client: berth_client::Client, spec: berth_client::api::JobSpec) -> Result<(), berth_client::Error> {
 /// use berth_client::{IdempotencyKey, Submit};
 ///
 /// client.submit(Submit::spec(spec.clone())).await?; // apply, which activates its triggers
@@ -159,14 +160,11 @@ impl Client {
     /// Returns [`Error::Invalid`] if the spec or a parameter is invalid, [`Error::NeverFits`] if a task can
     /// never be placed, or [`Error::NotFound`] if the tenant or job does not exist.
     pub async fn submit(&self, submit: Submit) -> Result<Submitted, Error> {
-        if let Some(violation) = submit.spec.as_deref().and_then(too_large) {
-            return Err(Error::Invalid { message: violation.message.clone(), violations: vec![violation] });
-        }
         let key = WriteKey::or_random(submit.key);
         let request = SubmitRequest {
             tenant: submit.tenant,
             job: submit.job,
-            spec: submit.spec.as_deref().map(convert::job_spec::to_proto),
+            spec: submit.spec.map(|spec| *spec),
             source: submit.source,
             note: submit.note,
             start: submit.start,
@@ -221,7 +219,7 @@ impl Client {
         note: &str,
         until_ms: Option<u64>,
     ) -> Result<(), Error> {
-        let pause = Pause { note: note.to_owned(), until_ms, ..Pause::default() };
+        let pause = Pause { note: note.to_owned(), until: until_ms.map(time::timestamp), ..Pause::default() };
         self.set_pause(tenant, job, Some(pause)).await
     }
 
@@ -237,7 +235,8 @@ impl Client {
         let key = IdempotencyKey::random();
         let tenant = tenant.to_owned();
         let job = job.to_owned();
-        let request = PauseJobRequest { tenant, job, pause, idempotency_key: key.wire() };
+        let request =
+            PauseJobRequest { tenant, job, resume: pause.is_none(), pause, idempotency_key: key.wire() };
         self.write(key, call!(JobsClient::pause, request)).await.map(drop)
     }
 
@@ -361,8 +360,13 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NotFound`] if the job does not exist.
     pub async fn events(&self, tenant: &str, job: &str) -> Result<ListEventsReply, Error> {
-        let request =
-            ListEventsRequest { tenant: tenant.to_owned(), job: job.to_owned(), stale_ok: self.stale_ok() };
+        let request = ListEventsRequest {
+            tenant: tenant.to_owned(),
+            job: job.to_owned(),
+            stale_ok: self.stale_ok(),
+            page_size: RECENT_EVENTS,
+            page_token: String::new(),
+        };
         self.read(call!(EventsClient::list, request)).await
     }
 }

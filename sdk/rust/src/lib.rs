@@ -10,13 +10,14 @@
 //! A [`Client`] connects lazily and fails over automatically. A server that is down, frozen, partitioned or
 //! leaderless only adds latency, up to [`Config::deadline`]. Retries never apply a write twice, because every write
 //! carries an [`IdempotencyKey`]. If the retries are exhausted, the client returns a typed [`Error`].
+//! Waits, watches and followed logs have no deadline once a server has responded: see [`Client::reconnecting`].
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! use berth_client::{Client, Config, Submit};
 //!
 //! let client = Client::connect(Config::new(["http://127.0.0.1:7070"]))?;
-//! let spec = berth_client::parse_spec("hello.yaml", r#"
+//! let spec = client.parse_spec("hello.yaml", r#"
 //! apiVersion: berth/v1
 //! kind: Job
 //! name: hello
@@ -25,10 +26,10 @@
 //!   - name: greet
 //!     exec: { command: ["echo", "hello"] }
 //!     resources: { cpu: 100m, memory: 32Mi }
-//! "#)?;
+//! "#).await?;
 //! let submitted = client.submit(Submit::spec(spec).start()).await?;
 //! let result = client.wait(submitted.run.as_deref().expect("a run was started")).await?;
-//! println!("{}", result.reason);
+//! println!("{}", result.run.status());
 //! # Ok(())
 //! # }
 //! ```
@@ -66,36 +67,33 @@ pub use client::idempotency_key::{IdempotencyKey, ParseKeyError};
 pub use client::pagination::Pages;
 pub use error::{Error, ObjectKind, Rejection, ServerFailure, Violation};
 pub use jobs::batch::{Backfill, BackfillMode, BatchAction, BatchFilter, Repair};
-pub use jobs::spec::{Validation, too_large};
-pub use jobs::spec::{parse_spec, with_spec_dir};
+pub use jobs::spec::Validation;
 pub use jobs::upload::Upload;
 pub use jobs::{Submit, Submitted};
 pub use logs::decoder::{LogDecoder, LogText};
 pub use logs::{LogFrom, LogItem, LogQuery, LogStream, Logs};
 pub use notifications::NotificationFilter;
-pub use operator::join::{JoinedNode, JoinedServer};
+#[doc(hidden)]
+pub use operator::join::JoinedServer;
 pub use operator::recovery::Snapshot;
 pub use operator::{AddedMember, RetentionUpdate};
 pub use runs::RunRef;
 pub use runs::follow::{RunResult, RunUpdates};
 pub use runs::watch::{RunWatch, WatchFilter, WatchMessage};
 pub use runs::{Cancel, Decision, Retry, RunFilter, TaskFilter};
+#[doc(hidden)]
 pub use sso::{SsoRedirect, SsoToken};
 pub use tasks::{AttemptRef, Exec, FileItem, FileOptions, Files, Process, ProcessInput, ProcessOutput};
 
+/// The type of the field `update_mask` in requests.
+pub use berth_api::FieldMask;
 /// The type of [`Config::epoch`].
-pub use berth_proto::bearer::KnownEpoch;
+pub use berth_api::bearer::KnownEpoch;
+#[doc(hidden)]
+pub use berth_api::internal;
+/// Conversions for the timestamps and durations in messages.
+pub use berth_api::time;
+/// The type of [`Config::dialer`].
+pub use berth_api::tls::Dialer;
 /// The protobuf messages of the API.
-pub use berth_proto::v1 as api;
-/// The differences between two specs.
-pub use berth_spec::{Change as SpecChange, changes as spec_changes};
-/// TLS credentials for agents and servers.
-pub use berth_tls::{Credentials, HostKey, Identity};
-/// The name of a blob, for [`Client::read_blob`].
-pub use berth_types::blob::Digest;
-/// A job spec, for [`Submit::spec`].
-pub use berth_types::job_spec::{JobSpec, JobTriggers};
-/// Roles for access control.
-pub use berth_types::model::{ParseRoleError, Role};
-/// Reasons why a run or task finished or is waiting.
-pub use berth_types::reason::{EndReason, WaitReason};
+pub use berth_api::v1 as api;

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use berth_proto::v1::log_chunk::Piece;
-use berth_proto::v1::logs_client::LogsClient;
-use berth_proto::v1::read_logs_request::From as WireFrom;
-use berth_proto::v1::search_client::SearchClient;
-use berth_proto::v1::{FindReply, FindRequest, LogChunk, LogStream as WireStream, ReadLogsRequest};
+use berth_api::time;
+use berth_api::v1::log_chunk::Piece;
+use berth_api::v1::logs_client::LogsClient;
+use berth_api::v1::read_logs_request::From as WireFrom;
+use berth_api::v1::search_client::SearchClient;
+use berth_api::v1::{FindReply, FindRequest, LogChunk, LogStream as WireStream, ReadLogsRequest};
 use futures_util::stream::{BoxStream, Stream, StreamExt, select};
 use tonic::Streaming;
 
@@ -32,7 +33,7 @@ pub struct Logs(BoxStream<'static, Result<LogItem, Error>>);
 
 impl Client {
     /// Reads an attempt's output, and follows it if `query.follow` is set. If a server fails, reading resumes
-    /// on another one at the next byte.
+    /// on another one at the next byte. A read that follows, or that has begun, outlasts an outage of all servers.
     ///
     /// ```no_run
     /// # async fn example(client: berth_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -95,12 +96,12 @@ impl LogReader {
                 LogFrom::Offset(offset) => Some(WireFrom::Offset(offset)),
                 LogFrom::TailBytes(bytes) => Some(WireFrom::TailBytes(bytes)),
                 LogFrom::TailLines(lines) => Some(WireFrom::TailLines(lines)),
-                LogFrom::Since(ms) => Some(WireFrom::SinceMs(ms)),
+                LogFrom::Since(ms) => Some(WireFrom::Since(time::timestamp(ms))),
             },
             follow: query.follow,
             times: query.times,
         };
-        let client = if request.follow { client.waiting_for_resume() } else { client };
+        let client = if request.follow { client.reconnecting() } else { client };
         LogReader { client, request, stream, open: None, ended: false, outage: Outage::default() }
     }
 
@@ -118,11 +119,13 @@ impl LogReader {
     }
 
     async fn next(&mut self) -> Result<LogItem, Error> {
+        let mut waited = Duration::ZERO;
         loop {
             let (chunks, endpoint) = self.open().await?;
             match chunks.message().await {
                 Ok(Some(chunk)) => {
                     self.outage = Outage::default();
+                    self.client = self.client.reconnecting();
                     if let Some(piece) = self.handle_chunk(chunk) {
                         return Ok(piece);
                     }
@@ -134,7 +137,8 @@ impl LogReader {
                         Err(Error::LogsUnavailable(_)) if self.request.follow => {
                             tokio::time::sleep(UNAVAILABLE_RETRY_DELAY).await;
                         }
-                        result => result?,
+                        Err(error) => Self::wait_for_node(&self.client, error, &mut waited).await?,
+                        Ok(()) => {}
                     }
                 }
             }
@@ -142,25 +146,32 @@ impl LogReader {
     }
 
     async fn open(&mut self) -> Result<&mut (Streaming<LogChunk>, Arc<Endpoint>), Error> {
-        let started = tokio::time::Instant::now();
+        let mut waited = Duration::ZERO;
         while self.open.is_none() {
             match self.client.send_with_failover(None, call!(LogsClient::read, self.request)).await {
                 Ok(open) => self.open = Some(open),
-                // Retry, because the agent that stores the logs may be restarting.
-                Err(Error::LogsUnavailable(_))
-                    if self.request.follow && started.elapsed() < self.client.config().deadline =>
-                {
-                    tokio::time::sleep(UNAVAILABLE_RETRY_DELAY).await;
-                }
-                Err(error) => return Err(error),
+                Err(error) => Self::wait_for_node(&self.client, error, &mut waited).await?,
             }
         }
         Ok(self.open.as_mut().expect("opened above"))
     }
 
+    /// Pauses before a retry if the agent that stores the logs may be restarting, and otherwise returns `error`.
+    /// Only these pauses count toward the deadline, so that agents have time to reconnect after an outage.
+    async fn wait_for_node(client: &Client, error: Error, waited: &mut Duration) -> Result<(), Error> {
+        let may_retry = client.is_reconnecting() && matches!(error, Error::LogsUnavailable(_));
+        if !may_retry || *waited >= client.config().deadline {
+            return Err(error);
+        }
+
+        tokio::time::sleep(UNAVAILABLE_RETRY_DELAY).await;
+        *waited += UNAVAILABLE_RETRY_DELAY;
+        Ok(())
+    }
+
     /// Advances the resume offset, and pins the request to the attempt being read.
     fn handle_chunk(&mut self, chunk: LogChunk) -> Option<LogItem> {
-        let LogChunk { locator, offset, piece, written_ms } = chunk;
+        let LogChunk { locator, offset, piece, written_at } = chunk;
         let stream = self.stream;
         if let Some(locator) = locator {
             self.request.attempt = locator.attempt;
@@ -171,7 +182,7 @@ impl LogReader {
             Piece::Data(bytes) => {
                 let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
                 let attempt = self.request.attempt;
-                let written_ms = (written_ms > 0).then_some(written_ms);
+                let written_ms = written_at.map(time::timestamp_ms);
                 (LogItem::Data { stream, attempt, offset, bytes: bytes.to_vec(), written_ms }, length)
             }
             Piece::GapBytes(bytes) => (LogItem::Gap { stream, offset, bytes }, bytes),

@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
-use berth_proto::v1::nodes_client::NodesClient;
-use berth_proto::v1::pools_client::PoolsClient;
-use berth_proto::v1::{
+use berth_api::time;
+use berth_api::v1::nodes_client::NodesClient;
+use berth_api::v1::pools_client::PoolsClient;
+use berth_api::v1::{
     AdmitNodeRequest, ApplyPoolRequest, BindNodeRequest, DeletePoolRequest, DrainNodeRequest, GetNodeRequest,
     GetPoolRequest, ListNodesRequest, ListPoolsRequest, NodeBinding, NodeView, PoolSpec, PoolView,
     RemoveNodeRequest, RevokeNodeRequest, UndrainNodeRequest,
 };
 
 use crate::client::idempotency_key::IdempotencyKey;
-use crate::client::pagination::Pages;
-use crate::client::{Client, call};
+use crate::client::pagination::{PAGE_SIZE_MAX, Pages};
+use crate::client::{Client, call, update_mask};
 use crate::error::Error;
 
 impl Client {
@@ -68,9 +69,9 @@ impl Client {
         options: DrainNodeRequest,
     ) -> Result<(), Error> {
         let key = IdempotencyKey::random();
-        let stop_after_ms = after.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        let stop_after = after.map(time::from_std);
         let request =
-            DrainNodeRequest { name: name.to_owned(), stop_after_ms, idempotency_key: key.wire(), ..options };
+            DrainNodeRequest { name: name.to_owned(), stop_after, idempotency_key: key.wire(), ..options };
         self.write(key, call!(NodesClient::drain, request)).await.map(drop)
     }
 
@@ -117,24 +118,41 @@ impl Client {
         self.write(key, call!(NodesClient::revoke, request)).await.map(drop)
     }
 
-    /// Replaces the pool, attributes and tenants that are bound to a node, or unbinds it.
+    /// Updates the pool, attributes and tenants that are bound to a node, or unbinds it if `binding` is `None`.
+    /// `paths` is an [update mask](Client#updates).
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the node or a tenant is unknown, or [`Error::Conflict`] if the node is
     /// running tasks of a tenant that the binding excludes.
-    pub async fn bind_node(&self, name: &str, binding: Option<NodeBinding>) -> Result<(), Error> {
+    pub async fn bind_node(
+        &self,
+        name: &str,
+        binding: Option<NodeBinding>,
+        paths: &[String],
+    ) -> Result<(), Error> {
         let key = IdempotencyKey::random();
-        let request = BindNodeRequest { name: name.to_owned(), binding, idempotency_key: key.wire() };
+        let request = BindNodeRequest {
+            name: name.to_owned(),
+            clear: binding.is_none(),
+            binding,
+            update_mask: update_mask(paths),
+            idempotency_key: key.wire(),
+        };
         self.write(key, call!(NodesClient::bind, request)).await.map(drop)
     }
 
-    /// Creates a pool, or replaces all of its settings.
+    /// Creates or updates a pool.
+    /// `paths` is an [update mask](Client#updates).
     ///
     /// # Errors
     /// Returns [`Error::Conflict`] if this would leave a pool with instances but no provider.
-    pub async fn apply_pool(&self, pool: PoolSpec) -> Result<(), Error> {
+    pub async fn apply_pool(&self, pool: PoolSpec, paths: &[String]) -> Result<(), Error> {
         let key = IdempotencyKey::random();
-        let request = ApplyPoolRequest { pool: Some(pool), idempotency_key: key.wire() };
+        let request = ApplyPoolRequest {
+            pool: Some(pool),
+            update_mask: update_mask(paths),
+            idempotency_key: key.wire(),
+        };
         self.write(key, call!(PoolsClient::apply, request)).await.map(drop)
     }
 
@@ -150,8 +168,13 @@ impl Client {
 
     /// Lists the pools, sorted by name, without their instances.
     pub async fn pools(&self) -> Result<Vec<PoolView>, Error> {
-        let request = ListPoolsRequest { stale_ok: self.stale_ok() };
-        Ok(self.read(call!(PoolsClient::list, request)).await?.pools)
+        let pages = Pages::new(self, (), |client, (), page_token| async move {
+            let request =
+                ListPoolsRequest { page_size: PAGE_SIZE_MAX, page_token, stale_ok: client.stale_ok() };
+            let reply = client.read(call!(PoolsClient::list, request)).await?;
+            Ok((reply.pools, reply.next_page_token))
+        });
+        pages.collect().await
     }
 
     /// Deletes a pool's settings. Nodes in the pool keep running.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use berth_proto::v1::notifications_client::NotificationsClient;
-use berth_proto::v1::{
+use berth_api::v1::notifications_client::NotificationsClient;
+use berth_api::v1::{
     GetNotificationRequest, ListNotificationsRequest, NotificationState, NotificationView,
     RetryNotificationsRequest, TestChannelRequest,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::idempotency_key::IdempotencyKey;
 use crate::client::pagination::Pages;
@@ -89,12 +89,14 @@ impl Client {
             idempotency_key: key.wire(),
         };
         let reply = self.write(key, call!(NotificationsClient::test, request)).await?;
-        loop {
-            let notification = self.notification(reply.id).await?;
-            if notification.state() != NotificationState::Waiting || Instant::now() >= deadline {
-                return Ok(notification);
-            }
+
+        let mut notification = self.notification(reply.id).await?;
+        let client = self.reconnecting();
+        while notification.state() == NotificationState::Waiting && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
+            let Ok(latest) = timeout_at(deadline, client.notification(reply.id)).await else { break };
+            notification = latest?;
         }
+        Ok(notification)
     }
 }

@@ -6,9 +6,10 @@ pub(crate) mod recovery;
 
 use std::time::Duration;
 
-use berth_proto::v1::operator_client::OperatorClient;
-use berth_proto::v1::upgrades_client::UpgradesClient;
-use berth_proto::v1::{
+use berth_api::time;
+use berth_api::v1::operator_client::OperatorClient;
+use berth_api::v1::upgrades_client::UpgradesClient;
+use berth_api::v1::{
     AddMemberRequest, FinalizeRequest, MemberView, MembersRequest, MetricsRequest, RemoveMemberRequest,
     RequireAuthRequest, ResetClockReply, ResetClockRequest, SetBlobSpaceRequest, SetMaintenanceRequest,
     SetRetentionRequest, SetStateMemoryRequest, SetStopAfterRequest, SetUserIdsRequest, StandbysReply,
@@ -17,6 +18,7 @@ use berth_proto::v1::{
 };
 
 use crate::client::idempotency_key::IdempotencyKey;
+use crate::client::pagination::PAGE_SIZE_MAX;
 use crate::client::status::{Verdict, classify};
 use crate::client::{Client, call};
 use crate::error::{Error, ServerFailure};
@@ -107,8 +109,11 @@ impl Client {
     /// running while disconnected from the servers.
     pub async fn set_maintenance(&self, duration: Option<Duration>) -> Result<(), Error> {
         let key = IdempotencyKey::random();
-        let duration_ms = duration.map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
-        let request = SetMaintenanceRequest { duration_ms, idempotency_key: key.wire() };
+        let request = SetMaintenanceRequest {
+            duration: duration.map(time::from_std),
+            clear: duration.is_none(),
+            idempotency_key: key.wire(),
+        };
         self.write(key, call!(OperatorClient::set_maintenance, request)).await.map(drop)
     }
 
@@ -116,18 +121,17 @@ impl Client {
     /// now on.
     pub async fn set_stop_after(&self, duration: Duration) -> Result<(), Error> {
         let key = IdempotencyKey::random();
-        let seconds = u32::try_from(duration.as_secs()).unwrap_or(u32::MAX);
-        let request = SetStopAfterRequest { seconds, idempotency_key: key.wire() };
+        let request =
+            SetStopAfterRequest { stop_after: Some(time::from_std(duration)), idempotency_key: key.wire() };
         self.write(key, call!(OperatorClient::set_stop_after, request)).await.map(drop)
     }
 
     /// Updates the retention of finished runs. Fields that are `None` are left unchanged.
     pub async fn set_retention(&self, retention: RetentionUpdate) -> Result<(), Error> {
         let key = IdempotencyKey::random();
-        let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let request = SetRetentionRequest {
-            succeeded_ms: retention.succeeded.map(millis),
-            failed_ms: retention.failed.map(millis),
+            succeeded: retention.succeeded.map(time::from_std),
+            failed: retention.failed.map(time::from_std),
             bytes: retention.bytes,
             idempotency_key: key.wire(),
         };
@@ -209,8 +213,16 @@ impl Client {
 
     /// Returns the cluster's feature level and the levels that its servers and agents support.
     pub async fn upgrade_status(&self) -> Result<UpgradeStatusReply, Error> {
-        let request = UpgradeStatusRequest {};
-        self.read(call!(UpgradesClient::status, request)).await
+        let mut request = UpgradeStatusRequest { page_size: PAGE_SIZE_MAX, page_token: String::new() };
+        let mut status = self.read(call!(UpgradesClient::status, request)).await?;
+
+        while !status.next_page_token.is_empty() {
+            request.page_token.clone_from(&status.next_page_token);
+            let page = self.read(call!(UpgradesClient::status, request)).await?;
+            status.nodes.extend(page.nodes);
+            status.next_page_token = page.next_page_token;
+        }
+        Ok(status)
     }
 
     /// Raises the cluster's feature level to the highest one that all servers support, and returns it.

@@ -4,14 +4,14 @@
 pub(crate) mod follow;
 pub(crate) mod watch;
 
-use berth_proto::convert::job_spec;
-use berth_proto::v1::placement_client::PlacementClient;
-use berth_proto::v1::runs_client::RunsClient;
-use berth_proto::v1::{
-    ApprovalRequest, CancelRunRequest, GetRunRequest, ListRunsRequest, ListTasksRequest, MarkTaskRequest,
-    PlanReply, PlanRequest, RetryRunRequest, RunStatus, RunView, TaskState, TaskView, WhyReply, WhyRequest,
+use berth_api::time;
+use berth_api::v1::placement_client::PlacementClient;
+use berth_api::v1::runs_client::RunsClient;
+use berth_api::v1::{
+    ApprovalRequest, CancelRunRequest, GetRunRequest, JobSpec, ListRunsRequest, ListTasksRequest,
+    MarkTaskRequest, PlanReply, PlanRequest, RetryRunRequest, RunStatus, RunView, TaskState, TaskView,
+    WhyReply, WhyRequest,
 };
-use berth_types::job_spec::JobSpec;
 
 use crate::client::idempotency_key::{IdempotencyKey, WriteKey};
 use crate::client::pagination::Pages;
@@ -98,8 +98,7 @@ impl Client {
     /// # Errors
     /// See [`Client::run`].
     pub async fn run_spec(&self, run: impl Into<RunRef>) -> Result<Option<JobSpec>, Error> {
-        let spec = self.get_run(run.into(), true).await?.spec;
-        spec.map(job_spec::from_proto).transpose().map_err(|_| Error::Malformed { what: "the spec" })
+        Ok(self.get_run(run.into(), true).await?.spec)
     }
 
     async fn get_run(&self, RunRef { run, tenant }: RunRef, with_spec: bool) -> Result<RunView, Error> {
@@ -120,8 +119,8 @@ impl Client {
                 page_token,
                 stale_ok: client.stale_ok(),
                 statuses: filter.statuses.iter().map(|&status| status.into()).collect(),
-                since_ms: filter.since_ms,
-                until_ms: filter.until_ms.unwrap_or(0),
+                since: (filter.since_ms > 0).then_some(time::timestamp(filter.since_ms)),
+                until: filter.until_ms.map(time::timestamp),
             };
             let reply = client.read(call!(RunsClient::list, request)).await?;
             Ok((reply.runs, reply.next_page_token))
@@ -214,7 +213,14 @@ impl Client {
         let RunRef { run, tenant } = run.into();
         let task = task.to_owned();
         let note = note.to_owned();
-        let request = MarkTaskRequest { run, tenant, idempotency_key: key.wire(), task, succeeded, note };
+        let request = MarkTaskRequest {
+            run,
+            tenant,
+            idempotency_key: key.wire(),
+            task,
+            succeeded: Some(succeeded),
+            note,
+        };
         Ok(self.write(key, call!(RunsClient::mark_task, request)).await?.run)
     }
 
@@ -268,7 +274,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Invalid`] if the spec is invalid.
     pub async fn plan(&self, spec: &JobSpec) -> Result<PlanReply, Error> {
-        let request = PlanRequest { spec: Some(job_spec::to_proto(spec)), stale_ok: self.stale_ok() };
+        let request = PlanRequest { spec: Some(spec.clone()), stale_ok: self.stale_ok() };
         self.read(call!(PlacementClient::plan, request)).await
     }
 }

@@ -1,7 +1,7 @@
 //! Semaphores, which limit how many of a tenant's tasks or runs use something at the same time.
 
-use berth_proto::v1::semaphores_client::SemaphoresClient;
-use berth_proto::v1::{DeleteSemaphoreRequest, ListSemaphoresRequest, SemaphoreView, SetSemaphoreRequest};
+use berth_api::v1::semaphores_client::SemaphoresClient;
+use berth_api::v1::{DeleteSemaphoreRequest, ListSemaphoresRequest, SemaphoreView, SetSemaphoreRequest};
 
 use crate::client::idempotency_key::IdempotencyKey;
 use crate::client::pagination::Pages;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use berth_proto::v1::services_client::ServicesClient;
-use berth_proto::v1::{
+use berth_api::v1::services_client::ServicesClient;
+use berth_api::v1::{
     GetServiceRequest, ListServicesRequest, PromoteServiceRequest, RestartServiceRequest,
-    RollbackServiceRequest, ScaleServiceRequest, ServiceView,
+    RollbackServiceRequest, ScaleServiceRequest, ServiceOutcome, ServiceView,
 };
 
 use crate::client::idempotency_key::IdempotencyKey;
@@ -41,19 +41,19 @@ impl Client {
     }
 
     /// Waits for the update to `version` to finish or, without a version, for the instances to settle. Calls `observe`
-    /// after each poll. Check [`ServiceView::outcome`] of the result: a failed update is not an error.
+    /// after each poll. Check [`ServiceView::outcome()`] of the result: a failed update is not an error.
     ///
     /// ```no_run
-    /// # async fn example(client: berth_client::Client, spec: berth_client::JobSpec) -> Result<(), berth_client::Error> {
+    /// # async fn example(client: berth_client::Client, spec: berth_client::api::JobSpec) -> Result<(), berth_client::Error> {
     /// let version = client.submit(berth_client::Submit::spec(spec)).await?.version;
     /// let web = client.wait_for_service("acme", "web", Some(version), |web| println!("{} ready", web.ready)).await?;
-    /// assert_eq!(web.outcome, "succeeded", "{:?}", web.failure);
+    /// assert_eq!(web.outcome(), berth_client::api::ServiceOutcome::Succeeded, "{:?}", web.failure);
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
-    /// Fails if the service does not exist or the cluster is unavailable. The update continues regardless.
+    /// Fails if the service does not exist. The wait outlasts an outage, as described for [`Client::reconnecting`].
     pub async fn wait_for_service(
         &self,
         tenant: &str,
@@ -64,10 +64,11 @@ impl Client {
         let tenant = tenant.to_owned();
         let name = name.to_owned();
         let request = GetServiceRequest { tenant, name, stale_ok: false, awaited_version: version };
+        let client = self.reconnecting();
         loop {
-            let service = self.get_service(request.clone()).await?;
+            let service = client.get_service(request.clone()).await?;
             observe(&service);
-            if service.outcome != "pending" {
+            if service.outcome() != ServiceOutcome::Pending {
                 return Ok(service);
             }
             tokio::time::sleep(POLL_INTERVAL + Duration::from_millis(service.instances.len() as u64)).await;

@@ -3,9 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use berth_proto::bearer;
-use berth_proto::v1::sso_client::SsoClient;
-use berth_proto::v1::{BeginSsoReply, BeginSsoRequest, FinishSsoRequest};
+use berth_api::bearer;
+use berth_api::internal::sso_client::SsoClient;
+use berth_api::internal::{BeginSsoReply, BeginSsoRequest, FinishSsoRequest};
+use berth_api::time;
 
 use crate::access::generate_token;
 use crate::client::{Client, call};
@@ -45,6 +46,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Conflict`] if the server has no single sign-on, and [`Error::Token`] if the identity provider
     /// is unreachable, or if a server is on another host and [`crate::Config::ca_fingerprint`] is not set.
+    #[doc(hidden)]
     pub async fn begin_sso(&self, redirect_uri: &str) -> Result<BeginSsoReply, Error> {
         // An impostor could relay the sign-in to the real cluster, and get a token in the user's name.
         if let Some(endpoint) = self.endpoints().configured().iter().find(|endpoint| !endpoint.is_private()) {
@@ -60,6 +62,7 @@ impl Client {
     ///
     /// # Errors
     /// Returns [`Error::Token`] if the provider rejects the code, or none of the user's groups has access.
+    #[doc(hidden)]
     pub async fn finish_sso(&self, redirect: SsoRedirect) -> Result<SsoToken, Error> {
         let SsoRedirect { redirect_uri, code, verifier, tenant } = redirect;
         let (secret, hash) = generate_token();
@@ -67,7 +70,7 @@ impl Client {
         let reply = self.send_once(call!(SsoClient::finish, request)).await?;
         Ok(SsoToken {
             token: bearer::with_fingerprint(&secret, &reply.ca_fingerprint),
-            lifetime: Duration::from_millis(reply.lifetime_ms),
+            lifetime: time::to_std(reply.lifetime),
             tenants: reply.tenants,
         })
     }

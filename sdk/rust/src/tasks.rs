@@ -3,11 +3,11 @@
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 
-use berth_proto::v1::exec_input::Message as Typed;
-use berth_proto::v1::exec_output::Message as Written;
-use berth_proto::v1::file_part::Part;
-use berth_proto::v1::tasks_client::TasksClient;
-use berth_proto::v1::{
+use berth_api::v1::exec_input::Message as Typed;
+use berth_api::v1::exec_output::Message as Written;
+use berth_api::v1::file_part::Part;
+use berth_api::v1::tasks_client::TasksClient;
+use berth_api::v1::{
     EndOfInput, ExecInput, ExecOpen, ExecOutput, FileEntry, FilePart, ReadFilesRequest, TaskRef,
     TerminalSize, UsageReply, UsageRequest,
 };

@@ -1,37 +1,46 @@
 //! Tenants and their volumes.
 
-use berth_proto::v1::tenants_client::TenantsClient;
-use berth_proto::v1::{
-    self, ApplyTenantRequest, DeleteVolumeRequest, GetTenantRequest, ListTenantsRequest, ListVolumesRequest,
-    TenantSpec, TenantView, VolumeView,
+use berth_api::v1::tenants_client::TenantsClient;
+use berth_api::v1::{
+    self, DeleteVolumeRequest, GetTenantRequest, ListTenantsRequest, ListVolumesRequest, TenantSpec,
+    TenantView, VolumeView,
 };
 
 use crate::client::idempotency_key::IdempotencyKey;
-use crate::client::pagination::Pages;
-use crate::client::{Client, call};
+use crate::client::pagination::{PAGE_SIZE_MAX, Pages};
+use crate::client::{Client, call, update_mask};
 use crate::error::Error;
 
 impl Client {
-    /// Creates a tenant, or replaces its weight, limits and channels.
+    /// Creates a tenant, or changes the settings that are set in `tenant` and keeps the others.
     ///
     /// # Errors
     /// Returns [`Error::Invalid`] if the settings are invalid.
     pub async fn apply_tenant(&self, tenant: TenantSpec) -> Result<(), Error> {
-        let key = IdempotencyKey::random();
-        let request = ApplyTenantRequest { tenant: Some(tenant), idempotency_key: key.wire() };
-        self.write(key, call!(TenantsClient::apply, request)).await.map(drop)
+        self.apply_tenants(vec![tenant], &[], false).await
     }
 
-    /// Atomically creates tenants or replaces all of their settings. `force` allows limits that are below
+    /// Atomically creates or updates tenants. `force` allows limits that are below
     /// current usage, as well as guarantees and resources that the nodes cannot provide.
+    /// `paths` is an [update mask](Client#updates).
     ///
     /// # Errors
     /// Returns [`Error::Invalid`] if the settings are invalid. Also fails if a change requires `force` and it
     /// is not set.
-    pub async fn apply_tenants(&self, tenants: Vec<v1::TenantInTree>, force: bool) -> Result<(), Error> {
+    pub async fn apply_tenants(
+        &self,
+        tenants: Vec<TenantSpec>,
+        paths: &[String],
+        force: bool,
+    ) -> Result<(), Error> {
         let key = IdempotencyKey::random();
-        let request = v1::ApplyTenantsRequest { tenants, force, idempotency_key: key.wire() };
-        self.write(key, call!(TenantsClient::apply_all, request)).await.map(drop)
+        let request = v1::ApplyTenantsRequest {
+            tenants,
+            force,
+            update_mask: update_mask(paths),
+            idempotency_key: key.wire(),
+        };
+        self.write(key, call!(TenantsClient::apply, request)).await.map(drop)
     }
 
     /// Deletes a tenant.
@@ -54,9 +63,22 @@ impl Client {
         tenant: Option<String>,
         days: u32,
     ) -> Result<v1::TenantUsageReply, Error> {
-        let request =
-            v1::TenantUsageRequest { tenant: tenant.unwrap_or_default(), days, stale_ok: self.stale_ok() };
-        self.read(call!(TenantsClient::usage, request)).await
+        let mut request = v1::TenantUsageRequest {
+            tenant: tenant.unwrap_or_default(),
+            days,
+            stale_ok: self.stale_ok(),
+            page_size: PAGE_SIZE_MAX,
+            page_token: String::new(),
+        };
+        let mut usage = self.read(call!(TenantsClient::usage, request)).await?;
+
+        while !usage.next_page_token.is_empty() {
+            request.page_token.clone_from(&usage.next_page_token);
+            let page = self.read(call!(TenantsClient::usage, request)).await?;
+            usage.tenants.extend(page.tenants);
+            usage.next_page_token = page.next_page_token;
+        }
+        Ok(usage)
     }
 
     /// Lists the steps waiting for placement, grouped by tenant and in queue order.
@@ -90,9 +112,21 @@ impl Client {
 
     /// Lists the volumes of one tenant, or of all tenants, sorted by name.
     pub async fn volumes(&self, tenant: Option<&str>) -> Result<Vec<VolumeView>, Error> {
-        let request =
-            ListVolumesRequest { tenant: tenant.unwrap_or_default().to_owned(), stale_ok: self.stale_ok() };
-        Ok(self.read(call!(TenantsClient::list_volumes, request)).await?.volumes)
+        let pages = Pages::new(
+            self,
+            tenant.unwrap_or_default().to_owned(),
+            |client, tenant, page_token| async move {
+                let request = ListVolumesRequest {
+                    tenant,
+                    page_size: PAGE_SIZE_MAX,
+                    page_token,
+                    stale_ok: client.stale_ok(),
+                };
+                let reply = client.read(call!(TenantsClient::list_volumes, request)).await?;
+                Ok((reply.volumes, reply.next_page_token))
+            },
+        );
+        pages.collect().await
     }
 
     /// Deletes a volume and its files.

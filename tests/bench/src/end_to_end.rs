@@ -1,7 +1,7 @@
 //! Benchmarks with real server and agent processes.
 //!
-//! [`cluster`] starts the processes, and [`nodes`] simulates thousands of agents. Each other module is one
-//! benchmark.
+//! [`cluster`] starts the processes, [`nodes`] simulates thousands of agents, and [`specs`] prepares jobs.
+//! Each other module is one benchmark.
 
 pub(crate) mod array;
 pub(crate) mod cluster;
@@ -14,3 +14,4 @@ pub(crate) mod launch;
 pub(crate) mod nodes;
 pub(crate) mod python;
 pub(crate) mod soak;
+mod specs;

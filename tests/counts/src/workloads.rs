@@ -155,7 +155,7 @@ impl Cluster {
         let mut cluster = Cluster { state: State::new(), log: Log::new() };
         cluster.execute(Origin::Client, Command::SetStateMemory { bytes: 1 << 40 })?;
         let tenants = (0..TENANTS).map(|tenant| TenantInTree::new(&format!("tenant-{tenant}"))).collect();
-        cluster.execute(Origin::Client, Command::ApplyTenants { tenants, force: false })?;
+        cluster.execute(Origin::Client, Command::replace_tenants(tenants, false))?;
         for number in 0..NODES {
             let mut node = test_node(&format!("node-{number}"));
             node.facts.capacity = [("cpu".into(), 64_000), ("memory".into(), 256 << 30)].into();

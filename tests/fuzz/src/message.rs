@@ -2,6 +2,7 @@
 //! being listed.
 
 use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
 
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, ReflectMessage, Value};
 
@@ -9,6 +10,8 @@ use crate::Fuzzer;
 
 /// Messages are generated to this depth, because some are recursive.
 const DEPTH_MAX: usize = 5;
+/// The latest valid `Timestamp`, at the end of the year 9999.
+const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
 /// Valid values by field name, such as the IDs of existing runs for `run`. Without them, nearly every request would
 /// be rejected by its first check.
@@ -37,8 +40,12 @@ fn count_fields(message: &mut DynamicMessage) -> usize {
     count
 }
 
-/// Visits every field, set or not, of the message and of the messages in it.
+/// Visits every field, set or not, of the message and of the messages in it. A time counts as one field.
 fn visit_fields(message: &mut DynamicMessage, visit: &mut dyn FnMut(&mut DynamicMessage, &FieldDescriptor)) {
+    if is_time(&message.descriptor()) {
+        return;
+    }
+
     for field in message.descriptor().fields() {
         if message.has_field(&field) {
             let values = match message.get_field_mut(&field) {
@@ -118,6 +125,7 @@ impl Generator<'_> {
     fn single(&mut self, kind: &Kind) -> Value {
         let fuzzer = &mut *self.fuzzer;
         match kind {
+            Kind::Double if fuzzer.one_in(2) => Value::F64(f64::from(fuzzer.number32())),
             Kind::Double => Value::F64(f64::from_bits(fuzzer.number())),
             Kind::Float => Value::F32(f32::from_bits(fuzzer.number32())),
             Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => Value::I32(fuzzer.number32().cast_signed()),
@@ -131,9 +139,26 @@ impl Generator<'_> {
                 let numbers = descriptor.values().map(|value| value.number()).chain([i32::MAX]);
                 Value::EnumNumber(fuzzer.pick(numbers).unwrap_or_default())
             }
+            // Arbitrary seconds and nanoseconds are nearly always rejected by the first check.
+            Kind::Message(descriptor) if is_time(descriptor) && !fuzzer.one_in(8) => {
+                Value::Message(time(descriptor, fuzzer.number()))
+            }
             Kind::Message(descriptor) => Value::Message(self.message(descriptor)),
         }
     }
+}
+
+fn is_time(descriptor: &MessageDescriptor) -> bool {
+    matches!(descriptor.full_name(), "google.protobuf.Timestamp" | "google.protobuf.Duration")
+}
+
+/// Returns a `Timestamp` or `Duration` that is valid as either.
+fn time(descriptor: &MessageDescriptor, millis: u64) -> DynamicMessage {
+    let span = Duration::from_millis(millis.min(TIME_MS_MAX));
+    let mut message = DynamicMessage::new(descriptor.clone());
+    message.set_field_by_name("seconds", Value::I64(span.as_secs().cast_signed()));
+    message.set_field_by_name("nanos", Value::I32(span.subsec_nanos().cast_signed()));
+    message
 }
 
 /// Returns the key and the value field of a map.

@@ -13,7 +13,7 @@ use berth_scheduler::raft_log::Request;
 use berth_state::State;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{
-    Command, DrainRequest, MarkTask, Origin, RetryRun, Submit, TenantInTree, TenantSpec,
+    Command, DrainRequest, MarkTask, Origin, RetryRun, Submit, TenantInTree, UpdateMask,
 };
 use berth_types::fixtures::image_report;
 use berth_types::id::{RequestId, RunId};
@@ -284,12 +284,18 @@ impl Client {
 }
 
 fn limit(tenant: &str, cpu: u64) -> Command {
-    let limit = [(CPU.to_owned(), cpu)].into();
-    Command::ApplyTenant(TenantSpec { name: tenant.to_owned(), weight: 1, limit, notify: Vec::new() })
+    let mut update = TenantInTree::new(tenant);
+    update.spec.limit.insert(CPU.to_owned(), cpu);
+    Command::ApplyTenants { tenants: vec![(update, UpdateMask::of(&["limit.cpu"]))], force: false }
 }
 
 fn semaphore(tenant: &str, name: &str, permits: u32) -> Command {
-    Command::SetSemaphore { tenant: tenant.to_owned(), name: name.to_owned(), permits, description: None }
+    Command::SetSemaphore {
+        tenant: tenant.to_owned(),
+        name: name.to_owned(),
+        permits: Some(permits),
+        description: None,
+    }
 }
 
 /// Returns a command that gives two tenants a guarantee. The third tenant only uses spare capacity.
@@ -300,7 +306,7 @@ fn guarantees() -> Command {
         tenant.spec.limit.insert(CPU.to_owned(), 6_000);
         tenant
     });
-    Command::ApplyTenants { tenants: tenants.collect(), force: true }
+    Command::replace_tenants(tenants.collect(), true)
 }
 
 impl Simulation {

@@ -87,7 +87,7 @@ impl Replay<'_> {
                 tenant.policy.guarantee.insert(RESOURCES[resource].to_owned(), part);
             }
         }
-        self.apply(Command::ApplyTenants { tenants, force: false })?;
+        self.apply(Command::replace_tenants(tenants, false))?;
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 mod modules;
 mod tokens;
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
@@ -15,7 +16,7 @@ use modules::Layers;
 /// no async runtime. The Raft log and the proxy know nothing about jobs. The web UI reaches servers only as an API client.
 /// A crash in the search index must not take down a server.
 const FORBIDDEN: [(&str, &[&str]); 9] = [
-    ("berth-client", &["berth-state", "berth-planner"]),
+    ("berth-types", &["berth-api", "tokio"]),
     ("berth-agent", &["berth-state", "berth-planner"]),
     ("berth-executors", &["berth-state", "berth-planner"]),
     ("berth-planner", &["tokio"]),
@@ -25,6 +26,12 @@ const FORBIDDEN: [(&str, &[&str]); 9] = [
     ("berth-shim", &["tokio"]),
     ("berth-raft", &["berth-types", "berth-daemon"]),
 ];
+
+/// The crates of Berth that the Rust SDK may contain (ADR 189).
+const PUBLISHED: [&str; 2] = ["berth-api", "berth-client"];
+
+/// Libraries of the servers, on which the Rust SDK must not depend.
+const SERVER_LIBRARIES: [&str; 3] = ["cel", "raft", "rcgen"];
 
 /// Crates that support only Linux, on which the client build must not depend (ADR 162).
 const LINUX_ONLY: &[&str] = &[
@@ -153,6 +160,7 @@ const LAYERS: &[Layers] = &[
 pub(super) fn check() -> Result<()> {
     check_crates()?;
     check_client()?;
+    check_sdk()?;
     LAYERS.iter().try_for_each(check_modules)
 }
 
@@ -193,10 +201,27 @@ fn check_client() -> Result<()> {
     Ok(())
 }
 
+fn check_sdk() -> Result<()> {
+    let tree = quiet(&mut cargo(&["tree", "-p", "berth-client", "-e", "normal,build", "--prefix", "none"]))?;
+    let found: BTreeSet<&str> = packages(&tree).filter(|package| is_forbidden_in_sdk(package)).collect();
+    ensure!(found.is_empty(), "berth-client must not depend on {}", Vec::from_iter(found).join(", "));
+    println!("the Rust SDK depends on no code of the servers");
+    Ok(())
+}
+
+fn is_forbidden_in_sdk(package: &str) -> bool {
+    let is_internal = package.starts_with("berth-") && !PUBLISHED.contains(&package);
+    is_internal || SERVER_LIBRARIES.contains(&package)
+}
+
+/// Returns the names of the packages in the output of `cargo tree`.
+fn packages(tree: &str) -> impl Iterator<Item = &str> {
+    tree.lines().filter_map(|line| line.split_whitespace().next())
+}
+
 /// Returns the entries of `names` that appear in the output of `cargo tree`.
 fn find_packages<'a>(tree: &str, names: &[&'a str]) -> Vec<&'a str> {
-    let packages = || tree.lines().filter_map(|line| line.split_whitespace().next());
-    names.iter().copied().filter(|name| packages().any(|package| package == *name)).collect()
+    names.iter().copied().filter(|name| packages(tree).any(|package| package == *name)).collect()
 }
 
 #[cfg(test)]

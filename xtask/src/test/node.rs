@@ -1,13 +1,15 @@
-//! Node.js tests against real servers: the web UI in Chromium, and the Go and TypeScript examples.
+//! Node.js tests against real servers: the web UI in Chromium, and clients that stock tools generate.
 
 use std::fs;
 
 use anyhow::Result;
 
 use crate::command::{command, quiet, run};
+use crate::setup::Venv;
 use crate::workspace;
 
 const BROWSER_MODULES: [&str; 2] = ["playwright-core@1.66.1", "axe-core@4.14.1"];
+const GRPC_PACKAGES: [&str; 2] = ["grpcio-tools==1.86.1", "grpcio-status==1.86.1"];
 
 /// Runs one script of `scheduler/web/tests`. Screenshots are written to `target/web/screenshots`.
 pub(super) fn test_web_ui(script: &str) -> Result<()> {
@@ -23,5 +25,9 @@ pub(super) fn test_web_ui(script: &str) -> Result<()> {
 }
 
 pub(super) fn test_sdk_examples() -> Result<()> {
-    run(&mut command("node", &["--test-reporter=spec", "sdk/tests/examples.mjs"]))
+    let venv = Venv::named("grpcio")?;
+    venv.install(&GRPC_PACKAGES)?;
+
+    run(command("node", &["--test-reporter=spec", "sdk/tests/examples.mjs"])
+        .env("BERTH_TEST_GRPC_PYTHON", venv.bin_dir().join("python")))
 }

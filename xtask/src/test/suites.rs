@@ -305,7 +305,7 @@ pub(super) const SUITES: &[Suite] = &[
         steps: &[
             custom("simulation: Raft seeds", 3, &[], simulation::test_raft_seeds),
             custom("simulation: random commands", 10, &[], simulation::test_random_commands),
-            standalone("simulation: fixed seeds", 15, &[], simulation::test_fixed_seeds).exclusive(),
+            standalone("simulation: fixed seeds", 30, &[], simulation::test_fixed_seeds).exclusive(),
             standalone("simulation: injected bugs", 5, &[], simulation::test_injected_bugs).exclusive(),
             standalone("simulation: fresh seeds", 4, &[], simulation::test_fresh_seeds).exclusive(),
         ],
@@ -347,7 +347,7 @@ pub(super) const SUITES: &[Suite] = &[
         about: "the web UI in Chromium, the REST API, and single sign-on",
         steps: &[
             tests("single sign-on", 1, &[OidcProvider], "sso", &[]),
-            custom("web", 9, &[Chromium, OidcProvider], || node::test_web_ui("suite.js")),
+            custom("web", 15, &[Chromium, OidcProvider], || node::test_web_ui("suite.js")),
         ],
     },
     Suite {
@@ -356,7 +356,7 @@ pub(super) const SUITES: &[Suite] = &[
         steps: &[
             tests("python environments", 2, &[Uv], "exec", &["python::"]),
             tests("python job files", 1, &[Uv], "cluster", &["cli::interpreter::"]),
-            custom("python", 9, &[Python, Uv, Postgres], python::test_sdk),
+            custom("python", 15, &[Python, Uv, Postgres], python::test_sdk),
         ],
     },
     Suite {
@@ -378,8 +378,8 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "sdk-examples",
-        about: "the Go and TypeScript examples",
-        steps: &[custom("sdk-examples", 3, &[GoAndNode], node::test_sdk_examples)],
+        about: "stock gRPC clients (grpcurl, Go and Python), and the TypeScript example",
+        steps: &[custom("sdk-examples", 5, &[GoAndNode, Grpcurl, Python], node::test_sdk_examples)],
     },
     Suite {
         name: "images",
@@ -388,10 +388,11 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "client",
-        about: "the client build: used with a real cluster on Linux, and type-checked for macOS",
+        about: "the client build: used with a real cluster on Linux, and type-checked for macOS; the published crates",
         steps: &[
             custom("client: Linux", 8, &[Python], client::test).exclusive(),
             standalone("client: macOS", 6, &[MacosTarget], client::check_for_macos).exclusive(),
+            standalone("client: crates", 15, &[], client::package_crates).exclusive(),
         ],
     },
     Suite {

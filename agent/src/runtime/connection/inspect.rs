@@ -15,6 +15,7 @@ use berth_proto::agent::inspection_open::Purpose;
 use berth_proto::agent::{
     Exec, Files, InputAck, InspectionError, InspectionFrame, InspectionOpen, Measure, Measurement,
 };
+use berth_proto::time;
 use berth_proto::v1::exec_input::Message as Typed;
 use berth_proto::v1::exec_output::Message as Written;
 use berth_proto::v1::{self, ExecInput, ExecOutput, ExecStarted, FilePart, TerminalSize, Usage};
@@ -293,9 +294,9 @@ fn size(wire: TerminalSize) -> Resize {
 
 fn usage(used: LiveUsage) -> Usage {
     Usage {
-        time_ms: Now::read().wall.0,
-        cpu_ms: used.usage.cpu_us / 1000,
-        throttled_ms: used.throttled_us / 1000,
+        time: Some(time::timestamp(Now::read().wall.0)),
+        cpu: Some(time::duration(used.usage.cpu_us / 1000)),
+        throttled: Some(time::duration(used.throttled_us / 1000)),
         memory_bytes: used.usage.memory,
         memory_peak_bytes: used.usage.memory_peak,
         processes: used.usage.pids,
@@ -312,7 +313,7 @@ fn progress(reported: Progress) -> v1::Progress {
         note: reported.note,
         metrics: reported.metrics.into_iter().collect(),
         per_1000_s: reported.per_1000_s,
-        changed_ms: Some(reported.changed_ms),
+        changed_at: Some(time::timestamp(reported.changed_ms)),
     }
 }
 

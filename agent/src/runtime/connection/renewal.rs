@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_daemon::metrics::{Gauge, Registry};
-use berth_proto::v1::join_client::JoinClient;
-use berth_proto::v1::{RenewNodeReply, RenewNodeRequest};
+use berth_proto::internal::join_client::JoinClient;
+use berth_proto::internal::{RenewNodeReply, RenewNodeRequest};
 use berth_tls::{CredentialBundle, Credentials, HostKey, Keyring};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;

@@ -1,6 +1,7 @@
 //! `berth audit`
 
 use berth_client::api::AuditEventView;
+use berth_client::time;
 use berth_spec::escape;
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt};
@@ -67,7 +68,7 @@ fn format_event(audit_event: &AuditEventView) -> String {
     };
     let head = format!(
         "{} {}{from}: {}{object}",
-        units::timestamp(audit_event.at_ms),
+        units::timestamp(time::timestamp_ms(audit_event.time)),
         audit_event.by,
         audit_event.action
     );

@@ -12,7 +12,7 @@ use clap::Args;
 
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
-use crate::output::{labels, terminal};
+use crate::output::terminal;
 use crate::session::Session;
 use crate::session::cache::is_same_server;
 use crate::session::contexts::{Context, Contexts, DEFAULT_CONTEXT, SERVER_VARIABLE};
@@ -86,7 +86,7 @@ pub(crate) async fn who_am_i(session: &Session) -> Result<Exit, Failure> {
 }
 
 fn describe_caller(caller: &WhoAmIReply) -> String {
-    let role = labels::role(caller.role());
+    let role = caller.role();
     match caller.tenant.as_str() {
         "" => format!("you are {}, {role} of all tenants", caller.subject),
         tenant => format!("you are {}, {role} of tenant {tenant}", caller.subject),

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal, Read};
 use std::path::PathBuf;
 
 use berth_client::api::SecretView;
+use berth_client::time;
 use berth_spec::escape;
 use clap::Subcommand;
 use clap_complete::engine::ArgValueCandidates;
@@ -96,7 +97,7 @@ pub(super) fn table(heading: &'static str, secrets: &[SecretView]) -> String {
             secret.name.clone(),
             secret.tenant.clone(),
             secret.version.to_string(),
-            units::timestamp(secret.changed_ms),
+            units::timestamp(time::timestamp_ms(secret.changed_at)),
             secret.by.clone(),
         ]);
     }

@@ -1,8 +1,10 @@
 //! `berth token create | list | revoke`
 
-use berth_client::api::TokenView;
-use berth_client::{Client, CreatedTokens, Role, TokenOptions};
+use berth_client::api::{self, TokenView};
+use berth_client::{Client, CreatedTokens, TokenOptions, time};
+use berth_proto::convert::ProtoEnum;
 use berth_spec::escape;
+use berth_types::model::Role;
 use clap::Subcommand;
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
@@ -57,7 +59,7 @@ impl Token {
                 let access = TokenOptions {
                     tenant: tenant.to_owned(),
                     name: short.to_owned(),
-                    role,
+                    role: api::Role::try_from(role.to_proto()).unwrap_or_default(),
                     lifetime: expires.map(DurationArg::get),
                 };
                 let token = client.create_token(access).await?;
@@ -94,7 +96,7 @@ impl Token {
 async fn report_inherited_expiry(session: &Session, client: &Client, tenant: &str, name: &str) {
     let tokens = client.tokens(tenant).await.unwrap_or_default();
     let created = tokens.iter().find(|token| token.tenant == tenant && token.name == name);
-    if let Some(at) = created.and_then(|token| token.expires_ms) {
+    if let Some(at) = created.and_then(|token| token.expires_at.map(time::timestamp_ms)) {
         session.output.warn(&format!("the token expires with your own, at {}", units::timestamp(at)));
     }
 }
@@ -109,11 +111,11 @@ fn table(tokens: &[TokenView]) -> String {
     for token in tokens {
         table.row([
             labels::token_name(token),
-            labels::role(token.role()).to_owned(),
-            units::timestamp(token.created_ms),
+            token.role().to_string(),
+            units::timestamp(time::timestamp_ms(token.created_at)),
             token.by.clone(),
-            token.expires_ms.map_or_else(|| "never".to_owned(), units::timestamp),
-            token.last_used_ms.map_or_else(|| "never".to_owned(), units::timestamp),
+            token.expires_at.map(time::timestamp_ms).map_or_else(|| "never".to_owned(), units::timestamp),
+            token.last_used_at.map(time::timestamp_ms).map_or_else(|| "never".to_owned(), units::timestamp),
         ]);
     }
     table.render()

@@ -24,16 +24,12 @@ impl BindingFlags {
         *self == BindingFlags::default()
     }
 
-    /// Replaces the parts of a binding for which a flag was given.
-    pub(crate) fn apply_to(self, binding: NodeBinding) -> NodeBinding {
+    /// Returns a binding in which the parts without a flag are empty.
+    pub(crate) fn into_binding(self) -> NodeBinding {
         NodeBinding {
-            pool: self.pool.unwrap_or(binding.pool),
-            attributes: if self.attributes.is_empty() {
-                binding.attributes
-            } else {
-                self.attributes.into_iter().collect()
-            },
-            tenants: if self.tenants.is_empty() { binding.tenants } else { self.tenants },
+            pool: self.pool.unwrap_or_default(),
+            attributes: self.attributes.into_iter().collect(),
+            tenants: self.tenants,
         }
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use berth_client::api::{NodeBinding, NodeView};
-use berth_client::{Client, Error};
+use berth_client::api::{NodeBinding, NodeView, ServiceInstanceState};
+use berth_client::{Client, Error, time};
 use berth_spec::Code;
 use berth_types::name::pluralize;
 use clap::Subcommand;
@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::binding::BindingFlags;
 use crate::args::duration::DurationArg;
+use crate::args::mask;
 use crate::commands::completion;
 use crate::commands::daemon::leave::Leave;
 use crate::failure::Failure;
@@ -170,16 +171,15 @@ impl Node {
                     .data(|| format!("{escaped}: revoked\n"), || json!({ "name": name, "revoked": true }))
             }
             Node::Bind { name, flags, no_attributes, all_tenants } => {
-                let mut binding = flags.apply_to(current_binding(&client.node(&name).await?));
-                if no_attributes {
-                    binding.attributes.clear();
-                }
-                if all_tenants {
-                    binding.tenants.clear();
-                }
-                bind(session, &client, &name, Some(binding)).await
+                let binding = flags.into_binding();
+                let paths = mask::paths([
+                    ("pool", !binding.pool.is_empty()),
+                    ("attributes", no_attributes || !binding.attributes.is_empty()),
+                    ("tenants", all_tenants || !binding.tenants.is_empty()),
+                ]);
+                bind(session, &client, &name, Some(binding), &paths).await
             }
-            Node::Unbind { name } => bind(session, &client, &name, None).await,
+            Node::Unbind { name } => bind(session, &client, &name, None, &[]).await,
             Node::Admit { name } => {
                 client.admit_node(&name).await?;
                 let text = format!("{}: admitted\n", berth_spec::escape(&name));
@@ -203,19 +203,14 @@ impl Node {
     }
 }
 
-/// Returns a node's binding. An unbound node stays in its pool, but the attributes that it claims are not trusted.
-fn current_binding(node: &NodeView) -> NodeBinding {
-    let unbound = || NodeBinding { pool: view::pool(node).to_owned(), ..NodeBinding::default() };
-    node.binding.clone().unwrap_or_else(unbound)
-}
-
 async fn bind(
     session: &Session,
     client: &Client,
     name: &str,
     binding: Option<NodeBinding>,
+    paths: &[String],
 ) -> Result<Exit, Failure> {
-    client.bind_node(name, binding).await?;
+    client.bind_node(name, binding, paths).await?;
     let node = client.node(name).await?;
     let status = node
         .binding
@@ -254,7 +249,7 @@ fn status_line(node: &NodeView) -> String {
     let tasks = if node.attempts == 0 { "no tasks".to_owned() } else { pluralize(node.attempts, "task") };
     let runs =
         if node.runs == 0 { String::new() } else { format!(", files of {}", pluralize(node.runs, "run")) };
-    let deadline = match node.drain.as_ref().and_then(|drain| drain.deadline_ms) {
+    let deadline = match node.drain.as_ref().and_then(|drain| drain.deadline.map(time::timestamp_ms)) {
         Some(at) if view::has_work(node) => format!(", deadline {}", units::relative(units::now_ms(), at)),
         Some(_) | None => String::new(),
     };
@@ -267,8 +262,9 @@ async fn remaining_instances(client: &Client, node: &str) -> Result<BTreeSet<Str
     for listed in client.services(None, None).collect().await?.iter().filter(|service| !service.settled) {
         let instances = client.service(&listed.tenant, &listed.name).await?.instances;
         if instances.iter().any(|instance| instance.node == node) {
-            let relevant =
-                instances.iter().filter(|instance| instance.node == node || instance.state != "ready");
+            let relevant = instances
+                .iter()
+                .filter(|instance| instance.node == node || instance.state() != ServiceInstanceState::Ready);
             lines.extend(
                 relevant.map(|instance| {
                     format!("{}/{}", listed.tenant, crate::view::service::instance(instance))

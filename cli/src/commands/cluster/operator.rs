@@ -21,7 +21,7 @@ mod transfer_leader;
 use std::time::Duration;
 
 use berth_client::api::MemberView;
-use berth_client::{AddedMember, Client, Error, RetentionUpdate};
+use berth_client::{AddedMember, Client, Error, RetentionUpdate, time};
 use berth_types::time::Timestamp;
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -151,7 +151,7 @@ async fn reset_clock(session: &Session, client: &Client) -> Result<Exit, Failure
              now and let those times fire again, run `berth job pause {job}` and `berth job resume {job}`"
         ));
     }
-    let [from, to] = [reset.from_ms, reset.to_ms].map(|time| Timestamp(time).rfc3339());
+    let [from, to] = [reset.old_time, reset.new_time].map(|at| Timestamp(time::timestamp_ms(at)).rfc3339());
     session.output.data(|| format!("cluster time reset from {from} to {to}\n"), || json::render(&reset))
 }
 

@@ -1,12 +1,14 @@
 //! `berth pool apply | list | show | delete`
 
-use berth_client::Error;
-use berth_client::api::{PoolSpec, Scaling};
+use berth_client::api::{ExecutorKind, PoolPolicy, PoolSpec, Scaling};
+use berth_client::{Client, Error, time};
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
 
 use crate::args::duration::DurationArg;
+use crate::args::mask;
 use crate::commands::completion;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -23,8 +25,8 @@ pub(crate) enum Pool {
     Apply {
         name: String,
         /// Placement policy: prefer the fullest node that fits, or the emptiest [default: bin-pack]
-        #[arg(long, value_parser = ["bin-pack", "spread"])]
-        policy: Option<String>,
+        #[arg(long, value_parser = PossibleValuesParser::new(["bin-pack", "spread"]).try_map(|name| name.parse::<PoolPolicy>()))]
+        policy: Option<PoolPolicy>,
         /// Disable autoscaling
         #[arg(long, conflicts_with = "ScalingFlags")]
         no_provider: bool,
@@ -63,8 +65,14 @@ pub(crate) struct ScalingFlags {
     #[arg(long, value_name = "NAME=VALUE", value_delimiter = ',', value_parser = parse_attribute)]
     attributes: Option<Vec<(String, String)>>,
     /// Executors available on each instance [default: exec,container,transfer]
-    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = ["exec", "container", "transfer", "fake"])]
-    executors: Option<Vec<String>>,
+    #[arg(
+        long,
+        value_name = "NAME",
+        value_delimiter = ',',
+        value_parser = PossibleValuesParser::new(["exec", "container", "transfer", "fake"])
+            .try_map(|name| name.parse::<ExecutorKind>())
+    )]
+    executors: Option<Vec<ExecutorKind>>,
     /// Remove an instance after it has been idle this long [default: 10m]
     #[arg(long, value_name = "DURATION")]
     cool_down: Option<DurationArg>,
@@ -82,14 +90,17 @@ impl Pool {
         };
         match self {
             Pool::Apply { name, policy, no_provider, scaling } => {
-                let before = match client.pool(&name).await {
-                    Ok(pool) => pool.spec.unwrap_or_default(),
-                    Err(Error::NotFound { .. }) => PoolSpec::default(),
-                    Err(error) => return Err(error.into()),
+                scaling.check_complete(&client, &name).await?;
+
+                let mut paths = mask::paths([("policy", policy.is_some()), ("scaling", no_provider)]);
+                paths.extend(scaling.paths());
+                let spec = PoolSpec {
+                    name: name.clone(),
+                    policy: policy.unwrap_or_default().into(),
+                    scaling: scaling.into_scaling(),
                 };
-                let scaling = scaling.change(before.scaling.filter(|_| !no_provider))?;
-                let spec = PoolSpec { name: name.clone(), policy: policy.unwrap_or(before.policy), scaling };
-                client.apply_pool(spec).await?;
+                client.apply_pool(spec, &paths).await?;
+
                 show(&name).await
             }
             Pool::List => {
@@ -108,26 +119,56 @@ impl Pool {
 }
 
 impl ScalingFlags {
-    /// Applies the given flags to `before`, leaving its other settings unchanged.
-    fn change(self, before: Option<Scaling>) -> Result<Option<Scaling>, Failure> {
-        if self == ScalingFlags::default() {
-            return Ok(before);
+    fn is_empty(&self) -> bool {
+        *self == ScalingFlags::default()
+    }
+
+    /// Fails if the flags would enable autoscaling for a pool, but lack a setting that has no default.
+    async fn check_complete(&self, client: &Client, pool: &str) -> Result<(), Failure> {
+        let is_complete = self.provider.is_some() && self.max.is_some() && self.shape.is_some();
+        if self.is_empty() || is_complete {
+            return Ok(());
         }
-        if before.is_none() && (self.provider.is_none() || self.max.is_none() || self.shape.is_none()) {
-            return Err(Failure::usage("autoscaling requires --provider, --max and --shape")
-                .help("for example: --provider cloud --max 10 --shape cpu=4,memory=15Gi"));
+
+        match client.pool(pool).await {
+            Ok(view) if view.spec.as_ref().is_some_and(|spec| spec.scaling.is_some()) => Ok(()),
+            Ok(_) | Err(Error::NotFound { .. }) => {
+                Err(Failure::usage("autoscaling requires --provider, --max and --shape")
+                    .help("for example: --provider cloud --max 10 --shape cpu=4,memory=15Gi"))
+            }
+            Err(error) => Err(error.into()),
         }
-        let before = before.unwrap_or_default();
-        Ok(Some(Scaling {
-            provider: self.provider.unwrap_or(before.provider),
-            min: self.min.unwrap_or(before.min),
-            max: self.max.unwrap_or(before.max),
-            shape: self.shape.map_or(before.shape, FromIterator::from_iter),
-            attributes: self.attributes.map_or(before.attributes, FromIterator::from_iter),
-            executors: self.executors.unwrap_or(before.executors),
-            cool_down_ms: self.cool_down.map(|span| span.millis().0).or(before.cool_down_ms),
-            start_timeout_ms: self.start_timeout.map(|span| span.millis().0).or(before.start_timeout_ms),
-        }))
+    }
+
+    /// Returns the paths of the update mask for the given flags.
+    fn paths(&self) -> Vec<String> {
+        mask::paths([
+            ("scaling.provider", self.provider.is_some()),
+            ("scaling.min", self.min.is_some()),
+            ("scaling.max", self.max.is_some()),
+            ("scaling.shape", self.shape.is_some()),
+            ("scaling.attributes", self.attributes.is_some()),
+            ("scaling.executors", self.executors.is_some()),
+            ("scaling.cool_down", self.cool_down.is_some()),
+            ("scaling.start_timeout", self.start_timeout.is_some()),
+        ])
+    }
+
+    fn into_scaling(self) -> Option<Scaling> {
+        if self.is_empty() {
+            return None;
+        }
+
+        Some(Scaling {
+            provider: self.provider.unwrap_or_default(),
+            min: self.min,
+            max: self.max,
+            shape: self.shape.into_iter().flatten().collect(),
+            attributes: self.attributes.into_iter().flatten().collect(),
+            executors: self.executors.into_iter().flatten().map(i32::from).collect(),
+            cool_down: self.cool_down.map(|span| time::from_std(span.get())),
+            start_timeout: self.start_timeout.map(|span| time::from_std(span.get())),
+        })
     }
 }
 

@@ -157,7 +157,7 @@ impl Dev {
         wait_until_ready(&client, &agent.name).await?;
         let name = spec.as_ref().map_or("default", |spec| &spec.parsed.job.tenant).to_owned();
         if client.tenant(&name).await.is_err() {
-            client.apply_tenant(TenantSpec { name, weight: 1, ..TenantSpec::default() }).await?;
+            client.apply_tenant(TenantSpec { name, ..TenantSpec::default() }).await?;
         }
         client.set_stop_after(DISCONNECT_TIMEOUT).await?;
         match spec {

@@ -1,14 +1,14 @@
 //! `berth node leave` (ADR 175)
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use berth_client::{Client, Config, Credentials, Error, Identity};
+use berth_client::{Client, Config, Error};
 use berth_daemon::config::Flag;
 use berth_daemon::datadir;
 use berth_scheduler::config::KEYS;
 use berth_spec::Code;
+use berth_tls::{Credentials, Identity};
 use berth_types::name::pluralize;
 use clap::Args;
 use serde_json::json;
@@ -96,7 +96,8 @@ impl Leave {
         // A Unix socket carries no certificate.
         let mut servers = server_addresses(&agent, Some(&keys));
         servers.retain(|server| !server.starts_with(local_socket::SCHEME));
-        let client = Client::connect(Config { keys: Some(Arc::new(keys)), ..Config::new(&servers) })?;
+        let dialer = berth_tls::dialer(keys.fingerprint(), Some(&keys))?;
+        let client = Client::connect(Config { dialer: Some(dialer), ..Config::new(&servers) })?;
         Ok((name, agent.data_dir.clone(), client))
     }
 

@@ -57,6 +57,12 @@ pub(crate) struct Server {
     /// Private key for the web UI certificate (PEM)
     #[arg(long, value_name = "FILE")]
     ui_key: Option<String>,
+    /// Certificate chain for gRPC clients that connect to one of its DNS names (PEM)
+    #[arg(long, value_name = "FILE")]
+    grpc_certificate: Option<String>,
+    /// Private key for the gRPC certificate (PEM)
+    #[arg(long, value_name = "FILE")]
+    grpc_key: Option<String>,
     /// Address to advertise to clients instead of --listen
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
@@ -143,6 +149,8 @@ impl Server {
         flag("server.ui_url", "--ui-url", self.ui_url);
         flag("server.ui_certificate", "--ui-certificate", self.ui_certificate);
         flag("server.ui_key", "--ui-key", self.ui_key);
+        flag("server.grpc_certificate", "--grpc-certificate", self.grpc_certificate);
+        flag("server.grpc_key", "--grpc-key", self.grpc_key);
         flag("server.advertise", "--advertise", self.advertise);
         flag("server.id", "--id", self.id.map(|id| id.to_string()));
         flag("server.join", "--join", self.join);

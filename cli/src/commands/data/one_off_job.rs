@@ -3,7 +3,9 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use berth_client::{Client, JobSpec, LogQuery, Submit, TaskFilter};
+use berth_client::{Client, LogQuery, Submit, TaskFilter};
+use berth_proto::convert::job_spec;
+use berth_types::job_spec::JobSpec;
 use futures_util::{StreamExt, TryStreamExt};
 
 use crate::commands::runs::logs::Printer;
@@ -27,7 +29,7 @@ pub(crate) async fn run_once(
 ) -> Result<Exit, Failure> {
     let tenant = spec.tenant.clone();
     let name = spec.name.clone();
-    let submitted = client.submit(configure(Submit::spec(spec).start())).await?;
+    let submitted = client.submit(configure(Submit::spec(job_spec::to_proto(&spec)).start())).await?;
     let run = submitted.run.unwrap_or_default();
     let finished = match run_progress::follow(client, &run, timeout, session.output.is_json()).await? {
         WaitOutcome::Ended(run) => run,
@@ -38,7 +40,9 @@ pub(crate) async fn run_once(
             return Err(Failure::new(Exit::TimedOut, None, message));
         }
     };
-    let tasks: Vec<_> = client.tasks(&run, TaskFilter::default()).take(TASKS_MAX).try_collect().await?;
+
+    let reader = client.reconnecting();
+    let tasks: Vec<_> = reader.tasks(&run, TaskFilter::default()).take(TASKS_MAX).try_collect().await?;
     for task in tasks.iter().filter(|task| !task.attempts.is_empty()) {
         let escapes = std::io::stdout().is_terminal();
         let mut printer = Printer::new(session.output, escapes, &task.name, task.index);
@@ -46,7 +50,7 @@ pub(crate) async fn run_once(
             printer = printer.with_prefix(&labels::task(&task.name, task.index, &task.value, task.array));
         }
         let query = LogQuery { index: task.index, ..LogQuery::new(run.as_str(), &task.name) };
-        printer.print(client, query).await?;
+        printer.print(&reader, query).await?;
     }
     // The output has been printed, so the job is no longer needed. A failed delete is harmless.
     if tasks.iter().any(|task| !task.attempts.is_empty()) {

@@ -116,7 +116,7 @@ fn subject_windows(trace: &TraceReply) -> Option<(String, String, String)> {
     let mut last = from;
     for next in subject {
         let is_same_job = next.tenant == first.tenant && next.job == first.job;
-        last = next.range.as_ref().filter(|span| is_same_job && span.from_ms == last.until_ms)?;
+        last = next.range.as_ref().filter(|span| is_same_job && span.start_time == last.end_time)?;
     }
     let text = if last == from { from.window.clone() } else { format!("{}..{}", from.window, last.window) };
     Some((first.tenant.clone(), first.job.clone(), text))

@@ -1,9 +1,9 @@
 //! `berth transfer plan | verify | ls | generations`: read-only inspection of a job's transfers and of stores.
 
 use berth_client::api::TaskView;
-use berth_client::{Client, JobSpec, TaskFilter};
+use berth_client::{Client, TaskFilter, time};
 use berth_transfer_spec::document::Mode;
-use berth_types::job_spec::{Count, Inspection, ProgramSpec, TaskSpec, Trigger};
+use berth_types::job_spec::{Count, Inspection, JobSpec, ProgramSpec, TaskSpec, Trigger};
 use berth_types::name::{NAME_MAX, pluralize};
 use berth_types::time::Timestamp;
 use clap::Subcommand;
@@ -18,7 +18,7 @@ use crate::failure::exit::Exit;
 use crate::output::table::Table;
 use crate::output::units;
 use crate::session::Session;
-use crate::spec_file::UploadArgs;
+use crate::spec_file::{self, UploadArgs};
 use crate::transfer_program;
 
 #[derive(Debug, Subcommand)]
@@ -78,7 +78,7 @@ impl Transfer {
                     task.outputs.get("data_version")?.values.first().cloned()
                 };
                 let spec = match client.run_spec(&run.id).await? {
-                    Some(spec) => spec,
+                    Some(spec) => spec_file::from_api(spec)?,
                     // The run has been compacted and no longer has its spec, so use the job's current spec.
                     None => fetch_spec(&client, &run.tenant, &run.job).await?,
                 };
@@ -88,7 +88,7 @@ impl Transfer {
                     for (name, value) in &run.params {
                         submit = submit.param(name, value);
                     }
-                    submit.as_of(Timestamp(run.logical_date_ms).rfc3339())
+                    submit.as_of(Timestamp(time::timestamp_ms(run.logical_date)).rfc3339())
                 };
                 Box::pin(one_off_job::run_once(session, &client, spec, configure, None)).await
             }

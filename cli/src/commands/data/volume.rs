@@ -1,6 +1,7 @@
 //! `berth volume list | delete`
 
 use berth_client::api::VolumeView;
+use berth_client::time;
 use clap::Subcommand;
 use serde_json::json;
 
@@ -56,7 +57,7 @@ fn table(volumes: &[VolumeView]) -> String {
         table.row([
             format!("{}/{}", volume.tenant, volume.name),
             node.to_owned(),
-            units::timestamp(volume.created_ms),
+            units::timestamp(time::timestamp_ms(volume.created_at)),
             volume.owner.clone(),
         ]);
     }

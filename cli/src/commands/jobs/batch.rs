@@ -3,8 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use berth_client::api::BatchView;
+use berth_client::api::{BatchKind, BatchState, BatchView};
 use berth_client::{BatchAction, BatchFilter, Client, IdempotencyKey};
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
@@ -32,8 +33,8 @@ pub(crate) enum Batch {
         #[arg(long, add = ArgValueCandidates::new(completion::jobs))]
         job: Option<String>,
         /// Only list this kind of batch
-        #[arg(long, value_parser = ["backfill", "repair"])]
-        kind: Option<String>,
+        #[arg(long, value_parser = PossibleValuesParser::new(["backfill", "repair"]).try_map(|name| name.parse::<BatchKind>()))]
+        kind: Option<BatchKind>,
         /// Only list this tenant's batches
         #[arg(long, env = "BERTH_TENANT")]
         tenant: Option<String>,
@@ -101,7 +102,8 @@ impl Batch {
         let (id, action, wait) = match self {
             Batch::List { job, kind, tenant } => {
                 let (tenant, job) = scope(tenant.as_deref(), job.as_deref());
-                let [tenant, job, kind] = [tenant, job, kind].map(Option::unwrap_or_default);
+                let [tenant, job] = [tenant, job].map(Option::unwrap_or_default);
+                let kind = kind.unwrap_or_default();
                 let batches = client.batches(BatchFilter { tenant, job, kind }).await?;
                 let json = || json!({ "batches": json::render_all(&batches) });
                 return session.output.data(|| view::list(&batches, units::now_ms()), json);
@@ -131,11 +133,11 @@ impl WaitArgs {
         let deadline = self.timeout.map(|limit| Instant::now() + limit.get());
         let mut last_progress = String::new();
         let exit = loop {
-            match batch.state.as_str() {
+            match batch.state() {
                 _ if !self.wait => break Exit::Ok,
                 // A backfill without dates is never started, so it remains `planned`.
-                "succeeded" | "planned" => break Exit::Ok,
-                "failed" | "cancelled" => break Exit::RunFailed,
+                BatchState::Succeeded | BatchState::Planned => break Exit::Ok,
+                BatchState::Failed | BatchState::Cancelled => break Exit::RunFailed,
                 _ if deadline.is_some_and(|deadline| Instant::now() >= deadline) => break Exit::TimedOut,
                 _ => {}
             }

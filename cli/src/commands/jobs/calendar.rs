@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use berth_client::api::CalendarView;
+use berth_client::api::{CalendarView, Weekday};
 use berth_client::{Client, Error};
 use berth_types::encoding::canonical::Digested;
 use berth_types::job_spec::Recurrence;
@@ -12,6 +12,7 @@ use berth_types::time::business::BusinessCalendar;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use crate::args::mask;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;
@@ -50,8 +51,8 @@ pub(crate) struct Set {
     #[command(flatten)]
     calendar: CalendarArg,
     /// Working days of the week [default: unchanged, or mon,tue,wed,thu,fri for a new calendar]
-    #[arg(long, value_name = "DAYS", value_delimiter = ',')]
-    weekdays: Vec<String>,
+    #[arg(long, value_name = "DAYS", value_delimiter = ',', value_parser = parse_weekday)]
+    weekdays: Vec<Weekday>,
     /// All holidays, such as 2027-01-01 (repeatable or comma-separated) [default: unchanged]
     #[arg(long, value_name = "DATES", value_delimiter = ',')]
     holidays: Option<Vec<String>>,
@@ -74,7 +75,7 @@ impl Calendar {
             Calendar::Show(CalendarArg { name, tenant }) => {
                 let (tenant, name) = split_qualified(&name, &tenant);
                 let calendar = client.calendar(tenant, name).await?;
-                let heading = format!("# weekdays: {}", calendar.weekdays.join(","));
+                let heading = format!("# weekdays: {}", weekday_names(&calendar).join(","));
                 let lines = [&heading].into_iter().chain(&calendar.holidays);
                 session
                     .output
@@ -98,16 +99,16 @@ impl Set {
             Err(Error::NotFound { .. }) => CalendarView::default(),
             found => found?,
         };
-        let weekdays = if self.weekdays.is_empty() { old.weekdays } else { self.weekdays };
-        let holidays = holidays.unwrap_or_else(|| old.holidays.clone());
-        client
-            .set_calendar(CalendarView {
-                tenant: tenant.to_owned(),
-                name: name.to_owned(),
-                weekdays,
-                holidays,
-            })
-            .await?;
+
+        let paths = mask::paths([("weekdays", !self.weekdays.is_empty()), ("holidays", holidays.is_some())]);
+        let update = CalendarView {
+            tenant: tenant.to_owned(),
+            name: name.to_owned(),
+            weekdays: self.weekdays.into_iter().map(i32::from).collect(),
+            holidays: holidays.unwrap_or_default(),
+        };
+        client.set_calendar(update, &paths).await?;
+
         let new = client.calendar(tenant, name).await?;
         let removed: Vec<String> =
             old.holidays.into_iter().filter(|day| !new.holidays.contains(day)).collect();
@@ -118,7 +119,7 @@ impl Set {
         }
         let text = format!(
             "{tenant}/{name}: {}, {}\n",
-            new.weekdays.join(","),
+            weekday_names(&new).join(","),
             pluralize(new.holidays.len(), "holiday")
         );
         session.output.data(|| text, || json::render(&new))
@@ -133,7 +134,7 @@ pub(crate) async fn fetch(
 ) -> Result<Option<Digested<BusinessCalendar>>, Failure> {
     let Some(name) = when.calendar() else { return Ok(None) };
     let view = session.client()?.calendar(tenant, name).await?;
-    let calendar = BusinessCalendar::parse(&view.weekdays, &view.holidays);
+    let calendar = BusinessCalendar::parse(&weekday_names(&view), &view.holidays);
     Ok(Some(calendar.map_err(|_| Error::Malformed { what: "the calendar" })?.into()))
 }
 
@@ -146,9 +147,19 @@ fn read_holidays(file: &Path) -> Result<Vec<String>, Failure> {
 
 fn table(calendars: &[CalendarView]) -> String {
     let mut table = Table::new(["CALENDAR", "WEEKDAYS", "HOLIDAYS", "LAST HOLIDAY"]).right([2]);
-    for CalendarView { tenant, name, weekdays, holidays } in calendars {
+    for calendar in calendars {
+        let CalendarView { tenant, name, holidays, .. } = calendar;
+        let weekdays = weekday_names(calendar);
         let last = holidays.last().map_or("-", String::as_str).to_owned();
         table.row([format!("{tenant}/{name}"), weekdays.join(","), holidays.len().to_string(), last]);
     }
     table.render()
+}
+
+fn parse_weekday(text: &str) -> Result<Weekday, &'static str> {
+    text.parse().map_err(|_| "expected mon, tue, wed, thu, fri, sat or sun")
+}
+
+fn weekday_names(calendar: &CalendarView) -> Vec<String> {
+    calendar.weekdays().map(|day| day.to_string()).collect()
 }

@@ -1,6 +1,7 @@
 //! `berth event emit | list`
 
 use berth_client::api::ListEventsReply;
+use berth_client::time;
 use berth_spec::{escape, truncate};
 use clap::Subcommand;
 
@@ -60,7 +61,7 @@ fn list(reply: &ListEventsReply, now_ms: u64) -> String {
     let mut table = Table::new(["RECEIVED", "NAME", "ID", "RUN", "DATA"]);
     for event in &reply.events {
         table.row([
-            units::relative(now_ms, event.at_ms),
+            units::relative(now_ms, time::timestamp_ms(event.time)),
             if event.name.is_empty() { "(file)".to_owned() } else { event.name.clone() },
             event.id.clone(),
             if event.run.is_empty() { "pending" } else { labels::short_id(&event.run) }.to_owned(),

@@ -19,9 +19,9 @@ pub(crate) use crate::session::contexts::split_qualified;
 pub(crate) use apply::services::{ApplyServices, deploy};
 pub(crate) use run::{JobOrFile, Started, Target, start};
 
+use berth_client::IdempotencyKey;
 use berth_client::api::{JobKind, JobView};
-use berth_client::{IdempotencyKey, JobSpec};
-use berth_spec::Code;
+use berth_types::job_spec::JobSpec;
 use clap::Subcommand;
 use clap_complete::engine::ArgValueCandidates;
 use jiff::tz::TimeZone;
@@ -35,6 +35,7 @@ use crate::json;
 use crate::output::units;
 use crate::session::Session;
 use crate::session::contexts::default_tenant;
+use crate::spec_file;
 use crate::view::job as view;
 
 /// Number of recent runs that `berth job show` displays.
@@ -121,10 +122,7 @@ impl JobArg {
 
 /// The job's registered spec, or `None` if the response omits it.
 pub(crate) fn registered_spec(job: &JobView) -> Result<Option<JobSpec>, Failure> {
-    let spec = job.spec.clone().map(berth_proto::convert::job_spec::from_proto).transpose();
-    spec.map_err(|error| {
-        Failure::new(Exit::Other, Code::Internal, format!("cannot decode the registered spec: {error}"))
-    })
+    job.spec.clone().map(spec_file::from_api).transpose()
 }
 
 impl Job {

@@ -7,7 +7,7 @@ mod wait;
 pub(crate) use selection::Selection;
 pub(crate) use wait::{WaitArgs, failure_output};
 
-use berth_client::api::ServiceView;
+use berth_client::api::{ServiceStatus, ServiceView};
 use clap::{Args, Subcommand};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
@@ -187,6 +187,6 @@ impl Service {
 
 /// Returns the version of the latest update, unless the service was stopped after it.
 fn update_version(service: &ServiceView) -> Option<u64> {
-    let is_stopped = matches!(service.status.as_str(), "stopping" | "stopped");
+    let is_stopped = matches!(service.status(), ServiceStatus::Stopping | ServiceStatus::Stopped);
     service.update.as_ref().filter(|_| !is_stopped).map(|update| update.version)
 }

@@ -26,6 +26,7 @@ use crate::failure::exit::Exit;
 use crate::json;
 use crate::output::{labels, units};
 use crate::session::Session;
+use crate::spec_file;
 use crate::view::{progress, run as view, task, usage};
 
 /// Maximum number of running tasks whose resource usage `run show` displays.
@@ -156,7 +157,8 @@ async fn show_spec(session: &Session, client: &Client, run: &RunArg) -> Result<E
         );
         Failure::new(Exit::NotFound, None, message)
     };
-    let spec = berth_spec::to_yaml(&client.run_spec(&run.id).await?.ok_or_else(gone)?);
+    let message = client.run_spec(&run.id).await?.ok_or_else(gone)?;
+    let spec = berth_spec::to_yaml(&spec_file::from_api(message)?);
     let json = || json!({ "run": run.id, "version": run.version, "spec": spec });
     session.output.data(|| spec.clone(), json)
 }

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use berth_client::RunRef;
 use berth_client::api::{TaskUsage, Usage, UsageReply};
+use berth_client::{RunRef, time};
 use clap::Args;
 use clap_complete::engine::ArgValueCandidates;
 
@@ -47,6 +47,7 @@ impl Top {
         };
         let run = RunRef::from(run).of_tenant(self.tenant.unwrap_or_default());
         let once = self.once || session.output.is_json() || !io::stdout().is_terminal();
+        let client = if once { client } else { client.reconnecting() };
         let mut before = client.usage(Some(&run)).await?;
         let mut interval = FIRST_INTERVAL;
         loop {
@@ -67,14 +68,17 @@ impl Top {
 
 /// Computes each task's CPU usage between two samples, busiest first.
 fn usage_between(before: &UsageReply, now: &UsageReply) -> Vec<TaskSample> {
-    let key = |task: &TaskUsage| (task.run.clone(), task.task.clone(), task.index, task.started_ms);
+    let key = |task: &TaskUsage| {
+        (task.run.clone(), task.task.clone(), task.index, time::timestamp_ms(task.started_at))
+    };
     let earlier: HashMap<_, &Usage> =
         before.tasks.iter().filter_map(|task| Some((key(task), task.usage.as_ref()?))).collect();
     let rate = |task: &TaskUsage| {
         let now = task.usage.as_ref()?;
         let before = earlier.get(&key(task))?;
-        let time = now.time_ms.checked_sub(before.time_ms).filter(|time| *time > 0)?;
-        Some(now.cpu_ms.saturating_sub(before.cpu_ms) * 1000 / time)
+        let elapsed_ms = time::timestamp_ms(now.time).checked_sub(time::timestamp_ms(before.time))?;
+        let cpu_ms = time::duration_ms(now.cpu).saturating_sub(time::duration_ms(before.cpu));
+        (cpu_ms * 1000).checked_div(elapsed_ms)
     };
     let mut tasks: Vec<TaskSample> = now.tasks.iter().map(|task| (task.clone(), rate(task))).collect();
     let memory = |task: &TaskUsage| task.usage.as_ref().map(|usage| usage.memory_bytes);
@@ -89,7 +93,11 @@ mod tests {
     fn response(tasks: [(&str, u64, u64); 2]) -> UsageReply {
         let task = |(name, time_ms, cpu_ms): (&str, u64, u64)| TaskUsage {
             task: name.to_owned(),
-            usage: Some(Usage { time_ms, cpu_ms, ..Usage::default() }),
+            usage: Some(Usage {
+                time: Some(time::timestamp(time_ms)),
+                cpu: Some(time::duration(cpu_ms)),
+                ..Usage::default()
+            }),
             ..TaskUsage::default()
         };
         UsageReply { tasks: tasks.map(task).into(), ..UsageReply::default() }

@@ -2,8 +2,10 @@
 
 mod service;
 
-use berth_client::api::{JobView, RunView, TaskState, TaskView, WaitingStep, WhyReply};
-use berth_client::{Client, TaskFilter};
+use berth_client::api::{
+    BatchState, JobHealth, JobView, RunView, TaskState, TaskView, WaitingStep, WhyReply,
+};
+use berth_client::{Client, TaskFilter, time};
 use berth_spec::escape;
 use berth_types::name::pluralize;
 use clap::Args;
@@ -151,8 +153,11 @@ async fn describe_wait_for_first_run(client: &Client, tenant: &str, job: &str) -
     let job = client.job(tenant, job, 1).await.ok().filter(|job| job.runs.is_empty())?;
     let mut text = describe_health(&job);
     text += &describe_job_waits(client, &job).await;
-    if let Some(next) = job.next_fire_ms.filter(|_| job.enabled && job.pause.is_none()) {
-        text += &format!("the next scheduled time is {}\n", units::timestamp(next));
+    if job.enabled
+        && job.pause.is_none()
+        && let Some(next) = job.next_fire_at
+    {
+        text += &format!("the next scheduled time is {}\n", units::timestamp(time::timestamp_ms(next)));
     }
     Some(text).filter(|text| !text.is_empty())
 }
@@ -160,8 +165,8 @@ async fn describe_wait_for_first_run(client: &Client, tenant: &str, job: &str) -
 /// Returns a line that says why a job has stopped running, or nothing if it is healthy.
 fn describe_health(job: &JobView) -> String {
     let Some(health) = &job.health else { return String::new() };
-    let verb = if health.status == "ended" { "has" } else { "is" };
-    format!("the job {verb} {}: {}\n", escape(&health.status), escape(&health.text))
+    let verb = if health.status() == JobHealth::Ended { "has" } else { "is" };
+    format!("the job {verb} {}: {}\n", health.status(), escape(&health.text))
 }
 
 /// Describes the waits of a job that do not belong to a run, one per line: it is stopped or paused, or it has
@@ -183,11 +188,11 @@ async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
         let queued = pluralize(events.waiting, "queued event");
         text += &format!("the job has {queued}: {}\n", escape(&events.wait_reason));
     }
-    for batch in job_view.batches.iter().filter(|batch| batch.ended_ms.is_none()) {
-        let kind = &batch.kind;
+    for batch in job_view.batches.iter().filter(|batch| batch.ended_at.is_none()) {
+        let kind = batch.kind();
         let id = batch.id;
-        let state = &batch.state;
-        text += &if matches!(state.as_str(), "paused" | "failed") {
+        let state = batch.state();
+        text += &if matches!(state, BatchState::Paused | BatchState::Failed) {
             format!("{kind} {id} is {state}; run `berth batch resume {id}` to resume it\n")
         } else {
             format!("{kind} {id} is {state}; run `berth batch show {id}` to see what it is waiting for\n")
@@ -199,7 +204,7 @@ async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
             let Ok(upstream) = client.job(tenant, name, 1).await else { continue };
             text += &match upstream.runs.first() {
                 Some(run) => {
-                    let date = units::timestamp(run.logical_date_ms);
+                    let date = units::timestamp(time::timestamp_ms(run.logical_date));
                     let status = labels::run_status(run);
                     format!("  latest run of {tenant}/{name}, for {date}: {status}\n")
                 }
@@ -245,10 +250,9 @@ fn narrow_to_task(why: &mut WhyReply, task: &TaskView) {
     if task.state() != TaskState::Waiting {
         (why.steps, why.waiting_steps) = (Vec::new(), 0);
     } else if let (Some(step), Some(wait)) = (why.steps.first_mut(), &task.wait)
-        && labels::wait_kind(wait) != step.kind
+        && wait.kind != step.kind
     {
-        let word = labels::wait_kind(wait).to_owned();
         let text = labels::wait(Some(wait), units::now_ms());
-        *step = WaitingStep { task: task.name.clone(), kind: word, text, ..WaitingStep::default() };
+        *step = WaitingStep { task: task.name.clone(), kind: wait.kind, text, ..WaitingStep::default() };
     }
 }

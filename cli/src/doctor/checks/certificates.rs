@@ -1,6 +1,7 @@
 //! Checks of certificates, CA rotations and node bindings.
 
 use berth_client::api::NodeView;
+use berth_client::time;
 
 use super::format_names;
 use crate::doctor::Finding;
@@ -9,9 +10,12 @@ use crate::output::units;
 
 /// The threshold of the alert `BerthCertificateExpiring`. Renewal starts nine days earlier.
 const EXPIRES_SOON_MS: u64 = 21 * 24 * 3_600_000;
+/// How long before its expiry the operator's certificate is reported. Berth does not renew that one.
+const GRPC_EXPIRES_SOON_MS: u64 = 7 * 24 * 3_600_000;
 
 pub(super) fn check(survey: &Survey, now_ms: u64, findings: &mut Vec<Finding>) {
     findings.extend(survey.servers.iter().filter_map(server_expiry));
+    findings.extend(survey.servers.iter().filter_map(grpc_expiry));
     if survey.servers.iter().any(|server| server.metric("berth_scheduler_trusted_authorities") > 1) {
         let remedy = "once `berth operator keys status` lists no nodes, run `berth operator keys retire-ca`";
         findings.push(Finding::note("ca_not_retired", "a previous CA is still trusted", remedy));
@@ -23,7 +27,7 @@ pub(super) fn check(survey: &Survey, now_ms: u64, findings: &mut Vec<Finding>) {
 
 fn server_expiry(server: &Server) -> Option<Finding> {
     let id = server.status.member_id;
-    let now_ms = server.status.time_ms;
+    let now_ms = time::timestamp_ms(server.status.time);
     let expires_ms =
         server.metric("berth_scheduler_certificate_expiry_timestamp_seconds").saturating_mul(1000);
     (expires_ms > 0 && expires_ms.saturating_sub(now_ms) < EXPIRES_SOON_MS).then(|| {
@@ -39,10 +43,26 @@ fn server_expiry(server: &Server) -> Option<Finding> {
     })
 }
 
+/// Reports the operator's certificate if it has not been renewed, or if the server cannot load the new one.
+fn grpc_expiry(server: &Server) -> Option<Finding> {
+    let now_ms = time::timestamp_ms(server.status.time);
+    let expires_ms =
+        server.metric("berth_scheduler_grpc_certificate_expiry_timestamp_seconds").saturating_mul(1000);
+    if expires_ms == 0 || expires_ms.saturating_sub(now_ms) >= GRPC_EXPIRES_SOON_MS {
+        return None;
+    }
+
+    let id = server.status.member_id;
+    let verb = if expires_ms > now_ms { "expires" } else { "expired" };
+    let text = format!("the gRPC certificate of server {id} {verb} {}", units::relative(now_ms, expires_ms));
+    let remedy = "renew the file in `server.grpc_certificate`; if it is already new, check the server's log";
+    Some(Finding::problem("grpc_certificate_expiring", text, remedy))
+}
+
 fn node_expiry(nodes: &[NodeView], now_ms: u64, findings: &mut Vec<Finding>) {
     let expiries = nodes.iter().filter_map(|node| {
         let certificate = node.certificate.as_ref().filter(|certificate| !certificate.revoked)?;
-        Some((certificate.expires_ms, &node.name))
+        Some((time::timestamp_ms(certificate.expires_at), &node.name))
     });
     let soon = expiries.filter(|(expires_ms, _)| expires_ms.saturating_sub(now_ms) < EXPIRES_SOON_MS);
     let (expired, mut expiring): (Vec<_>, Vec<_>) = soon.partition(|(expires_ms, _)| *expires_ms <= now_ms);

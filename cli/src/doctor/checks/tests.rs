@@ -21,7 +21,8 @@ fn lost(name: &str) -> NodeView {
 
 /// Applies `change` to a healthy cluster of three servers and one node, and runs the checks.
 fn findings_after(change: impl FnOnce(&mut Survey)) -> Vec<Finding> {
-    let status = |member_id| StatusReply { member_id, time_ms: NOW, ..StatusReply::default() };
+    let status =
+        |member_id| StatusReply { member_id, time: Some(time::timestamp(NOW)), ..StatusReply::default() };
     let member =
         |id| MemberView { id, match_index: Some(50_000), reachable: Some(true), ..MemberView::default() };
     let mut survey = Survey {
@@ -78,11 +79,11 @@ fn groups_identical_alarms_into_one_finding() {
 
 #[test]
 fn jobs_that_have_stopped_running_are_grouped_by_cause() {
-    let job = |status: &str| JobView {
+    let job = |status: JobHealth| JobView {
         health: Some(JobHealthView { status: status.into(), text: "cause".into() }),
         ..JobView::default()
     };
-    let jobs = vec![job("blocked"), job("stalled"), job("blocked")];
+    let jobs = vec![job(JobHealth::Blocked), job(JobHealth::Stalled), job(JobHealth::Blocked)];
     assert_eq!(checks(|survey| survey.unhealthy_jobs = jobs), "job_stalled job_blocked");
 }
 
@@ -150,13 +151,21 @@ fn reports_certificates_before_and_after_they_expire() {
     for (expires_ms, check) in
         [(NOW + 29 * DAY, ""), (NOW + 20 * DAY, "certificate_expiring"), (NOW - DAY, "certificate_expired")]
     {
-        let certificate = Some(CertificateView { expires_ms, ..CertificateView::default() });
+        let certificate = Some(CertificateView {
+            expires_at: Some(time::timestamp(expires_ms)),
+            ..CertificateView::default()
+        });
         assert_eq!(checks(|survey| survey.nodes = Some(vec![NodeView { certificate, ..node("a") }])), check);
     }
     let expiry = |ms: u64| format!("berth_scheduler_certificate_expiry_timestamp_seconds {}", ms / 1000);
+    let grpc_expiry =
+        |ms: u64| format!("berth_scheduler_grpc_certificate_expiry_timestamp_seconds {}", ms / 1000);
     for (metrics, check) in [
         (expiry(NOW + 29 * DAY), ""),
         (expiry(NOW + 20 * DAY), "certificate_expiring"),
+        (grpc_expiry(NOW + 8 * DAY), ""),
+        (grpc_expiry(NOW + 6 * DAY), "grpc_certificate_expiring"),
+        (grpc_expiry(NOW - DAY), "grpc_certificate_expiring"),
         ("berth_scheduler_trusted_authorities 2".to_owned(), "ca_not_retired"),
     ] {
         assert_eq!(checks(|survey| survey.servers[1].metrics = Some(metrics)), check);
@@ -197,7 +206,7 @@ fn ignores_test_notifications_and_old_failures() {
     let with = |occasion, at_ms| {
         let notification = NotificationView {
             trigger: occasion,
-            at_ms,
+            time: Some(time::timestamp(at_ms)),
             state: NotificationState::Abandoned.into(),
             ..NotificationView::default()
         };
@@ -212,7 +221,11 @@ fn ignores_test_notifications_and_old_failures() {
 #[test]
 fn warns_about_expiry_of_long_lived_tokens_only() {
     let with = |created_ms, days| {
-        let token = TokenView { created_ms, expires_ms: Some(NOW + days * DAY), ..TokenView::default() };
+        let token = TokenView {
+            created_at: Some(time::timestamp(created_ms)),
+            expires_at: Some(time::timestamp(NOW + days * DAY)),
+            ..TokenView::default()
+        };
         checks(|survey| survey.tokens.push(token))
     };
     assert_eq!([with(0, 1), with(0, 8), with(NOW, 1)], ["token_expires", "", ""]);
@@ -228,7 +241,7 @@ fn notes_come_after_problems() {
         let nodes = vec![release("1"), release("2")];
         survey.upgrade =
             Some(UpgradeStatusReply { nodes, possible_level: 2, ..UpgradeStatusReply::default() });
-        survey.servers[2].status.maintenance_until_ms = Some(NOW + DAY);
+        survey.servers[2].status.maintenance_until = Some(time::timestamp(NOW + DAY));
         survey.servers[2].status.retention =
             Some(RetentionView { bytes: 100, used_bytes: 95, ..RetentionView::default() });
         survey.nodes = Some(Vec::new());
@@ -250,8 +263,10 @@ fn reports_an_instance_that_cannot_be_terminated() {
 #[test]
 fn autoscaled_pool_needs_working_provider() {
     for (max, error, check) in [(1, Some("typo"), "pool_cannot_grow"), (0, Some("typo"), ""), (1, None, "")] {
-        let spec =
-            Some(PoolSpec { scaling: Some(Scaling { max, ..Scaling::default() }), ..PoolSpec::default() });
+        let spec = Some(PoolSpec {
+            scaling: Some(Scaling { max: Some(max), ..Scaling::default() }),
+            ..PoolSpec::default()
+        });
         let pool = PoolView { spec, error: error.map(str::to_owned), ..PoolView::default() };
         assert_eq!(checks(|survey| survey.pools.push(pool)), check);
     }
@@ -260,9 +275,9 @@ fn autoscaled_pool_needs_working_provider() {
 #[test]
 fn reports_a_service_without_a_ready_leader() {
     for (leader, state, check) in [
-        (true, "ready", ""),
-        (true, "unready", "service_without_leader"),
-        (false, "ready", "service_without_leader"),
+        (true, ServiceInstanceState::Ready, ""),
+        (true, ServiceInstanceState::Unready, "service_without_leader"),
+        (false, ServiceInstanceState::Ready, "service_without_leader"),
     ] {
         let instance = ServiceInstanceView { leader, state: state.into(), ..ServiceInstanceView::default() };
         let service = ServiceView { instances: vec![instance], ..ServiceView::default() };
@@ -278,8 +293,10 @@ fn reports_abandoned_notifications_as_long_as_the_metric_counts_them() {
 #[test]
 fn a_cluster_without_nodes_is_healthy_only_if_a_pool_can_grow() {
     for (max, error, is_reported) in [(1, None, false), (0, None, true), (1, Some("no agent"), true)] {
-        let spec =
-            Some(PoolSpec { scaling: Some(Scaling { max, ..Scaling::default() }), ..PoolSpec::default() });
+        let spec = Some(PoolSpec {
+            scaling: Some(Scaling { max: Some(max), ..Scaling::default() }),
+            ..PoolSpec::default()
+        });
         let pool = PoolView { spec, error: error.map(str::to_owned), ..PoolView::default() };
         let found = checks(|survey| {
             survey.nodes = Some(Vec::new());

@@ -38,9 +38,9 @@ fn sample_run() -> RunView {
         job: "wordcount".into(),
         version: 2,
         state: RunState::Active.into(),
-        cause: "manual".into(),
-        logical_date_ms: NOW - 65_000,
-        created_ms: NOW - 65_000,
+        cause: RunCause::Manual.into(),
+        logical_date: Some(time::timestamp(NOW - 65_000)),
+        created_at: Some(time::timestamp(NOW - 65_000)),
         steps: vec![step("split", StepState::Succeeded, Some(1), 1), count, merge],
         tasks: 10,
         tasks_succeeded: 4,
@@ -51,7 +51,11 @@ fn sample_run() -> RunView {
 
 #[test]
 fn downstream_run_shows_its_root_cause() {
-    let run = RunView { cause: "after".into(), root_cause: "backfill".into(), ..RunView::default() };
+    let run = RunView {
+        cause: RunCause::After.into(),
+        root_cause: RunCause::Backfill.into(),
+        ..RunView::default()
+    };
     assert_eq!(cause(&run), "after (backfill)");
 }
 
@@ -89,7 +93,7 @@ fn shows_failure_reason_and_log_tail() {
     let mut run = sample_run();
     run.state = RunState::Ended.into();
     run.reason = exit(3);
-    run.ended_ms = Some(NOW - 60_000);
+    run.ended_at = Some(time::timestamp(NOW - 60_000));
     let upstream = EndReason { kind: end_reason::Kind::UpstreamFailed.into(), ..EndReason::default() };
     run.steps = vec![
         StepView { failed: 1, first_failure: exit(3), ..step("load", StepState::Failed, Some(1), 0) },
@@ -159,7 +163,7 @@ fn lists_runs_with_state() {
     finished.state = RunState::Ended.into();
     finished.reason = exit(1);
     finished.failure = "count: KeyError: 'CHF' (exit code 1)".into();
-    finished.ended_ms = Some(NOW - 1_000);
+    finished.ended_at = Some(time::timestamp(NOW - 1_000));
     insta::assert_snapshot!(list(&[sample_run(), finished], NOW), @r"
     RUN           JOB             STATE    TASKS  LOGICAL DATE          CREATED  TOOK   WHY
     3kd9f2m7q0xw  acme/wordcount  running  4/10   2026-07-31T12:02:54Z  1m ago   1m05s
@@ -172,8 +176,8 @@ fn lists_tasks_with_node_and_reason() {
     let attempt = AttemptView {
         number: 1,
         node: "node-1".into(),
-        placed_ms: NOW - 4_200,
-        started_ms: Some(NOW - 4_100),
+        placed_at: Some(time::timestamp(NOW - 4_200)),
+        started_at: Some(time::timestamp(NOW - 4_100)),
         ..AttemptView::default()
     };
     let running = TaskView {
@@ -185,7 +189,7 @@ fn lists_tasks_with_node_and_reason() {
         ..TaskView::default()
     };
     let mut retry = wait(wait_reason::Kind::Retry, "next attempt").unwrap();
-    retry.at_ms = Some(NOW + 20_000);
+    retry.until = Some(time::timestamp(NOW + 20_000));
     let waiting = TaskView {
         name: "load".into(),
         state: TaskState::Waiting.into(),
@@ -199,10 +203,10 @@ fn lists_tasks_with_node_and_reason() {
         attempts: vec![AttemptView {
             number: 1,
             node: "node-1".into(),
-            placed_ms: NOW - took,
+            placed_at: Some(time::timestamp(NOW - took)),
             // A short-lived container.
-            started_ms: Some(NOW),
-            ended_ms: Some(NOW),
+            started_at: Some(time::timestamp(NOW)),
+            ended_at: Some(time::timestamp(NOW)),
             ..AttemptView::default()
         }],
         ..TaskView::default()
@@ -223,8 +227,11 @@ fn lists_tasks_with_node_and_reason() {
 
 #[test]
 fn explains_rescheduling_from_disconnected_node() {
-    let disconnection =
-        |reschedule_ms| Disconnection { node: "n1".into(), since_ms: NOW - 120_000, reschedule_ms };
+    let disconnection = |reschedule_ms: Option<u64>| Disconnection {
+        node: "n1".into(),
+        since: Some(time::timestamp(NOW - 120_000)),
+        reschedule_at: reschedule_ms.map(time::timestamp),
+    };
     insta::assert_snapshot!(
         labels::disconnection(Some(&disconnection(Some(NOW + 480_000))), NOW),
         @"node n1 was lost 2m ago; the task will be rescheduled in 8m at the earliest, or immediately if you declare the host dead: berth node remove --dead n1"

@@ -36,9 +36,9 @@ pub(crate) fn delay_bounds(initial: &Slot<Wait>, max: &Slot<Wait>) -> Option<(Mi
     let initial = initial.valid()?;
     let max = max.valid()?;
 
-    let first = if initial.is_default() { initial.value.0.min(max.value.0) } else { initial.value.0 };
-    let longest = if max.is_default() { max.value.0.max(first) } else { max.value.0 };
-    Some((first, longest))
+    let explicit_initial = (!initial.is_default()).then_some(initial.value.0);
+    let explicit_max = (!max.is_default()).then_some(max.value.0);
+    Some(berth_types::job_spec::delay_bounds(explicit_initial, explicit_max, initial.value.0, max.value.0))
 }
 
 /// A termination grace period of up to one hour.

@@ -286,7 +286,7 @@ pub(crate) struct AfterShape {
 
 impl AfterShape {
     pub(crate) fn join_policy(&self, has_schedule: bool) -> JoinPolicy {
-        self.join.unwrap_or(if has_schedule { JoinPolicy::Window } else { JoinPolicy::SameRun })
+        self.join.unwrap_or(JoinPolicy::default_for(has_schedule))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Changes to node identities, and the re-encryption of secrets.
 
-use crate::command::DrainRequest;
+use crate::command::{DrainRequest, UpdateMask};
 use crate::encoding::Bytes;
 use crate::encoding::canonical::canonical;
 use crate::id::TokenHash;
@@ -17,8 +17,8 @@ pub enum IdentityChange {
     /// Records that the node has used a newer certificate than the recorded one. `binding` comes from the
     /// certificate, and is used only if the node joined after the backup that the cluster was restored from.
     Confirm { certificate: NodeCertificate, binding: Option<NodeBinding> },
-    /// Replaces or removes the binding.
-    Bind { binding: Option<NodeBinding> },
+    /// Creates or updates the binding. `None` removes it, regardless of the mask.
+    Bind { binding: Option<NodeBinding>, mask: UpdateMask },
     /// Revokes the certificate and stops placing tasks on the node.
     Revoke,
     /// Drains the node at its own request, which cannot relax a drain that is in progress.
@@ -31,7 +31,7 @@ canonical!(enum IdentityChange {
     1: Join(join),
     2: Renew,
     3: Confirm { 1: certificate, 2: binding },
-    4: Bind { 1: binding },
+    4: Bind { 1: binding, 2: mask },
     5: Revoke,
     6: BeginLeave(drain),
     7: Leave,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::command::UpdateMask;
 use crate::encoding::canonical::canonical;
 use crate::id::{AttemptHandle, StepHandle};
 use crate::job_spec::Notify;
@@ -39,6 +40,26 @@ impl TenantInTree {
         let spec =
             TenantSpec { name: name.to_owned(), weight: 1, limit: NamedResources::new(), notify: Vec::new() };
         TenantInTree { spec, parent: String::new(), policy: TenantPolicy::default() }
+    }
+
+    /// Returns `before` with the settings that `mask` selects from `self`.
+    pub fn merged(&self, before: TenantInTree, mask: &UpdateMask) -> TenantInTree {
+        let mut merged = before;
+        mask.copy("parent", &self.parent, &mut merged.parent);
+        mask.copy("weight", &self.spec.weight, &mut merged.spec.weight);
+        mask.copy_map("limit", &self.spec.limit, &mut merged.spec.limit);
+        mask.copy("notify", &self.spec.notify, &mut merged.spec.notify);
+
+        let (from, to) = (&self.policy, &mut merged.policy);
+        mask.copy("weight", &from.weight_thousandths, &mut to.weight_thousandths);
+        mask.copy_map("guarantee", &from.guarantee, &mut to.guarantee);
+        mask.copy_map("borrowing_limit", &from.borrowing_limit, &mut to.borrowing_limit);
+        mask.copy_map("lending_limit", &from.lending_limit, &mut to.lending_limit);
+        mask.copy("max_running", &from.running_max, &mut to.running_max);
+        mask.copy("max_queued", &from.queued_max, &mut to.queued_max);
+        mask.copy("submissions_per_second", &from.submissions_per_second, &mut to.submissions_per_second);
+        mask.copy("memory_overcommit", &from.memory_overcommit, &mut to.memory_overcommit);
+        merged
     }
 
     pub fn weight_milli(&self) -> u64 {

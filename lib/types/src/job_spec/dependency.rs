@@ -330,6 +330,11 @@ pub enum JoinPolicy {
 canonical!(enum JoinPolicy { 0: SameRun, 1: Latest, 2: Window });
 
 impl JoinPolicy {
+    /// Returns the policy of a job that sets none.
+    pub fn default_for(has_schedule: bool) -> JoinPolicy {
+        if has_schedule { JoinPolicy::Window } else { JoinPolicy::SameRun }
+    }
+
     /// Returns the name used in specs.
     pub fn as_str(self) -> &'static str {
         match self {

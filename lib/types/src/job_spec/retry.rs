@@ -31,6 +31,18 @@ pub struct Retry {
 
 canonical!(Retry { 1: max_attempts, 2: initial, 3: factor_milli, 4: max, 5: jitter, 6: on, 7: not_on });
 
+/// Returns the first and the longest delay of a backoff. A default gives way to the value that the spec sets.
+pub fn delay_bounds(
+    initial: Option<Millis>,
+    max: Option<Millis>,
+    default_initial: Millis,
+    default_max: Millis,
+) -> (Millis, Millis) {
+    let first = initial.unwrap_or(default_initial.min(max.unwrap_or(default_max)));
+    let longest = max.unwrap_or(default_max.max(first));
+    (first, longest)
+}
+
 /// A kind of failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureKind {

@@ -262,6 +262,12 @@ impl Dst {
 }
 
 impl Overlap {
+    /// Returns the policy of a schedule that sets none. Runs that are caught up, or that have moved to the same
+    /// business day, are due together, and must not displace each other.
+    pub fn default_for(missed: Missed, when: &Recurrence) -> Overlap {
+        if missed == Missed::All || when.moves_times() { Overlap::BufferAll } else { Overlap::Skip }
+    }
+
     /// Returns the name used in specs and CLI output.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -275,6 +281,12 @@ impl Overlap {
 }
 
 impl Missed {
+    /// Returns the policy of a schedule that sets none. A job with time windows or `depends_on_past` needs every
+    /// date, because later runs may depend on any of them.
+    pub fn default_for(needs_every_date: bool) -> Missed {
+        if needs_every_date { Missed::All } else { Missed::Latest }
+    }
+
     /// Returns the name used in specs and CLI output.
     pub fn as_str(self) -> &'static str {
         match self {

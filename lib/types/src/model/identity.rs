@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::command::UpdateMask;
 use crate::encoding::canonical::canonical;
 use crate::id::TokenHash;
 use crate::model::{NodeFacts, POOL_ATTRIBUTE};
@@ -77,6 +78,15 @@ pub struct NodeBinding {
 canonical!(NodeBinding { 1: pool, 2: attributes, 3: tenants });
 
 impl NodeBinding {
+    /// Returns `before` with the settings that `mask` selects from `self`.
+    pub fn merged(&self, before: NodeBinding, mask: &UpdateMask) -> NodeBinding {
+        let mut merged = before;
+        mask.copy("pool", &self.pool, &mut merged.pool);
+        mask.copy_map("attributes", &self.attributes, &mut merged.attributes);
+        mask.copy("tenants", &self.tenants, &mut merged.tenants);
+        merged
+    }
+
     /// Returns whether an attribute describes the agent itself, so that an operator cannot set it.
     pub fn is_agent_attribute(name: &str) -> bool {
         AGENT_ATTRIBUTE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))

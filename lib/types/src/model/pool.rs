@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::command::UpdateMask;
 use crate::encoding::canonical::canonical;
 use crate::job_spec::ExecutorKind;
 use crate::model::{ExecutorStatus, NodeFacts};
@@ -23,6 +24,24 @@ pub struct PoolSpec {
 }
 
 canonical!(PoolSpec { 1: name, 2: packing, 3: scaling });
+
+impl PoolSpec {
+    /// Returns `before`, or the defaults for a new pool, with the settings that `mask` selects from `self`.
+    pub fn merged(&self, before: Option<&PoolSpec>, mask: &UpdateMask) -> PoolSpec {
+        let mut packing = before.map(|pool| pool.packing).unwrap_or_default();
+        mask.copy("policy", &self.packing, &mut packing);
+
+        let mut scaling = before.and_then(|pool| pool.scaling.clone());
+        if mask.covers("scaling") {
+            scaling.clone_from(&self.scaling);
+        } else if mask.below("scaling").next().is_some() {
+            let requested = self.scaling.clone().unwrap_or_default();
+            scaling = Some(requested.merged(scaling.unwrap_or_default(), mask));
+        }
+
+        PoolSpec { name: self.name.clone(), packing, scaling }
+    }
+}
 
 /// The strategy for choosing among the nodes of a pool that have free capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -62,6 +81,36 @@ pub struct Scaling {
 }
 
 canonical!(Scaling { 1: provider, 2: min, 3: max, 4: shape, 5: cool_down, 6: start_timeout });
+
+/// The default is incomplete: an operator must choose the provider, the maximum and the resources.
+impl Default for Scaling {
+    fn default() -> Scaling {
+        let executors = [ExecutorKind::Exec, ExecutorKind::Container, ExecutorKind::Transfer].into();
+        Scaling {
+            provider: String::new(),
+            min: 0,
+            max: 0,
+            shape: Shape { resources: NamedResources::new(), attributes: BTreeMap::new(), executors },
+            cool_down: Millis::from_secs(600),
+            start_timeout: Millis::from_secs(900),
+        }
+    }
+}
+
+impl Scaling {
+    fn merged(&self, before: Scaling, mask: &UpdateMask) -> Scaling {
+        let mut merged = before;
+        mask.copy("scaling.provider", &self.provider, &mut merged.provider);
+        mask.copy("scaling.min", &self.min, &mut merged.min);
+        mask.copy("scaling.max", &self.max, &mut merged.max);
+        mask.copy_map("scaling.shape", &self.shape.resources, &mut merged.shape.resources);
+        mask.copy_map("scaling.attributes", &self.shape.attributes, &mut merged.shape.attributes);
+        mask.copy("scaling.executors", &self.shape.executors, &mut merged.shape.executors);
+        mask.copy("scaling.cool_down", &self.cool_down, &mut merged.cool_down);
+        mask.copy("scaling.start_timeout", &self.start_timeout, &mut merged.start_timeout);
+        merged
+    }
+}
 
 /// The expected resources, attributes and executors of a new instance.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,6 +6,7 @@ use std::fmt;
 use jiff::civil::Date;
 
 use super::parse_date;
+use crate::command::UpdateMask;
 use crate::encoding::canonical::canonical;
 
 const HOLIDAYS_MAX: usize = 2_000;
@@ -55,13 +56,28 @@ impl BusinessCalendar {
         }
         let dates = holidays.iter().map(|text| parse_date(text).ok_or_else(|| Error::Holiday(text.clone())));
         let dates: BTreeSet<Date> = dates.collect::<Result<_, _>>()?;
-        let calendar =
-            BusinessCalendar { weekdays: bits, holidays: dates.iter().copied().map(number).collect() };
+        Ok(BusinessCalendar { weekdays: bits, holidays: dates.into_iter().map(number).collect() })
+    }
+
+    /// Returns `before` with the settings that `mask` selects from `self`.
+    pub fn merged(&self, before: BusinessCalendar, mask: &UpdateMask) -> BusinessCalendar {
+        let mut merged = before;
+        mask.copy("weekdays", &self.weekdays, &mut merged.weekdays);
+        mask.copy("holidays", &self.holidays, &mut merged.holidays);
+        merged
+    }
+
+    /// Checks that the weekdays and holidays together do not close the business for too long.
+    pub fn check(&self) -> Result<(), Error> {
         let stays_closed = |first: &Date| {
             let days = std::iter::successors(Some(*first), |day| day.tomorrow().ok());
-            days.take_while(|day| !calendar.is_business_day(*day)).nth(CLOSED_DAYS_MAX).is_some()
+            days.take_while(|day| !self.is_business_day(*day)).nth(CLOSED_DAYS_MAX).is_some()
         };
-        dates.into_iter().find(stays_closed).map_or(Ok(calendar), |first| Err(Error::ClosedTooLong(first)))
+
+        match self.holidays().filter_map(|text| parse_date(&text)).find(stays_closed) {
+            Some(first) => Err(Error::ClosedTooLong(first)),
+            None => Ok(()),
+        }
     }
 
     pub fn is_business_day(&self, date: Date) -> bool {

@@ -5,12 +5,18 @@ use berth_types::time::Millis;
 use berth_types::time::window::Size;
 
 use super::parse_template;
-use crate::convert::Error;
-use crate::convert::field::{convert_each, parse_keyword, required};
+use crate::convert::field::{convert_each, required};
+use crate::convert::time::{duration_to_proto, optional_duration};
+use crate::convert::{Error, ProtoEnum};
 use crate::v1;
 
+// The defaults of an event rule.
+const EVENTS_EVERY: Millis = Millis::from_secs(30);
+const EVENTS_MAX_WAIT: Millis = Millis::from_secs(300);
+const EVENTS_PER_RUN: u32 = 100;
+
 pub(super) fn from_proto(data: v1::Data) -> Result<Data, Error> {
-    let size = required(parse_keyword(&data.size, &Size::ALL, Size::as_str, "size")?, "size")?;
+    let size = required(Size::from_optional(data.size, "size")?, "size")?;
     let inputs =
         convert_each(data.inputs, "inputs", |v1::DataInput { uri, from, lookback: back, optional }| {
             Ok(Input { uri: Uri(parse_template(&uri, "uri")?), from, lookback: back, optional })
@@ -32,7 +38,7 @@ pub(super) fn to_proto(data: &Data) -> v1::Data {
     let output = |Output { uri, readers, shared }| v1::DataOutput { uri: uri.to_string(), readers, shared };
     let inputs = inputs.into_iter().map(input).collect();
     let outputs = outputs.into_iter().map(output).collect();
-    v1::Data { size: size.as_str().to_owned(), timezone, inputs, outputs, rebuilds }
+    v1::Data { size: size.to_proto(), timezone, inputs, outputs, rebuilds }
 }
 
 pub(super) fn events_from_proto(rule: v1::EventRule) -> Result<Events, Error> {
@@ -41,10 +47,10 @@ pub(super) fn events_from_proto(rule: v1::EventRule) -> Result<Events, Error> {
         names: rule.names,
         files: (!rule.files.is_empty()).then(|| parse_template(&rule.files, "files")).transpose()?,
         queue: queue.transpose()?.map(|location| Queue { location, base64: rule.base64 }),
-        every: Millis(rule.every_ms),
-        quiet: Millis(rule.quiet_ms),
-        max_wait: Millis(rule.max_wait_ms),
-        max: rule.max,
+        every: optional_duration(rule.every, "every")?.unwrap_or(EVENTS_EVERY),
+        quiet: optional_duration(rule.quiet, "quiet")?.unwrap_or_default(),
+        max_wait: optional_duration(rule.max_wait, "max_wait")?.unwrap_or(EVENTS_MAX_WAIT),
+        max: rule.max.unwrap_or(EVENTS_PER_RUN),
     })
 }
 
@@ -54,9 +60,9 @@ pub(super) fn events_to_proto(events: &Events) -> v1::EventRule {
         files: events.files.as_ref().map(ToString::to_string).unwrap_or_default(),
         queue: events.queue.as_ref().map(|queue| queue.location.to_string()).unwrap_or_default(),
         base64: events.queue.as_ref().is_some_and(|queue| queue.base64),
-        every_ms: events.every.0,
-        quiet_ms: events.quiet.0,
-        max_wait_ms: events.max_wait.0,
-        max: events.max,
+        every: Some(duration_to_proto(events.every)),
+        quiet: Some(duration_to_proto(events.quiet)),
+        max_wait: Some(duration_to_proto(events.max_wait)),
+        max: Some(events.max),
     }
 }

@@ -10,7 +10,7 @@ use crate::v1;
 pub(super) fn from_proto(param: v1::Param) -> Result<Param, Error> {
     Ok(Param {
         name: param.name,
-        kind: ParamKind::from_proto(param.kind, "kind")?,
+        kind: ParamKind::from_optional(param.kind, "kind")?.unwrap_or_default(),
         default: param.default_value.map(|text| parse_template(&text, "default_value")).transpose()?,
         description: param.description,
         options: param.options,

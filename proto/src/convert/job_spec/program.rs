@@ -7,11 +7,11 @@ use berth_types::job_spec::{
     Inspection, PackageIndex, Port, ProgramSpec, Python, PythonEntry, Remote, Sql, TaskSpec, Transfer, Wait,
 };
 use berth_types::model::Role;
-use berth_types::time::Millis;
 
 use super::{option_tree, parse_template};
-use crate::convert::field::{convert_each, narrow, parse_keyword};
-use crate::convert::{Error, ErrorKind};
+use crate::convert::field::{convert_each, narrow};
+use crate::convert::time::{duration_to_proto, optional_duration, parse_duration};
+use crate::convert::{Error, ErrorKind, ProtoEnum};
 use crate::v1;
 use crate::v1::python_program::Entry;
 use crate::v1::transfer_program::Only;
@@ -46,7 +46,7 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
             args: templates(python.args, "python.args")?,
         },
         v1::task_spec::Program::Fake(fake) => ProgramSpec::Fake(FakeProgram {
-            runs_for: Millis(fake.runs_for_ms),
+            runs_for: optional_duration(fake.runs_for, "fake.runs_for")?.unwrap_or_default(),
             fail_first: fake.fail_first,
             exit_code: fake.exit_code,
             output: fake.output,
@@ -64,8 +64,8 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
         }),
         v1::task_spec::Program::Wait(wait) => ProgramSpec::Wait(Wait {
             conditions: convert_each(wait.conditions, "wait.conditions", condition_from_proto)?,
-            every: Millis(wait.every_ms),
-            timeout: wait.timeout_ms.map(Millis),
+            every: optional_duration(wait.every, "wait.every")?.unwrap_or(Wait::until(Vec::new()).every),
+            timeout: optional_duration(wait.timeout, "wait.timeout")?,
             runs_anyway: wait.runs_anyway,
             skips: wait.skips,
         }),
@@ -76,15 +76,9 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
         }),
         v1::task_spec::Program::Approval(approval) => ProgramSpec::Control(Control::Approval(Approval {
             message: parse_template(&approval.message, "approval.message")?,
-            role: parse_keyword(&approval.role, &Approval::ROLES, Role::as_str, "approval.role")?
-                .unwrap_or(Role::Submitter),
-            on_timeout: parse_keyword(
-                &approval.on_timeout,
-                &ApprovalTimeout::ALL,
-                ApprovalTimeout::as_str,
-                "approval.on_timeout",
-            )?
-            .unwrap_or_default(),
+            role: Role::from_optional(approval.role, "approval.role")?.unwrap_or(Role::Submitter),
+            on_timeout: ApprovalTimeout::from_optional(approval.on_timeout, "approval.on_timeout")?
+                .unwrap_or_default(),
         })),
         v1::task_spec::Program::Job(job) => ProgramSpec::Control(Control::Job(ChildJob {
             name: job.name,
@@ -102,7 +96,9 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
             job: awaited.job,
             date: awaited.date.map(|date| parse_template(&date, "wait_for_run.date")).transpose()?,
         })),
-        v1::task_spec::Program::DelayMs(delay) => ProgramSpec::Control(Control::Delay(Millis(delay))),
+        v1::task_spec::Program::Delay(delay) => {
+            ProgramSpec::Control(Control::Delay(parse_duration(delay, "delay")?))
+        }
         v1::task_spec::Program::Remote(remote) => ProgramSpec::Remote(Remote {
             settings: option_tree::from_proto(remote.settings, "remote.settings")?,
         }),
@@ -110,10 +106,8 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
 }
 
 fn condition_from_proto(condition: v1::Condition) -> Result<Condition, Error> {
-    let mut kinds = ConditionKind::ALL.into_iter().chain([ConditionKind::New, ConditionKind::Messages]);
-    let kind = kinds.find(|kind| kind.as_str() == condition.kind);
     Ok(Condition {
-        kind: kind.ok_or_else(|| Error::at("kind", ErrorKind::Invalid("unknown condition kind")))?,
+        kind: ConditionKind::from_proto(condition.kind, "kind")?,
         subject: parse_template(&condition.subject, "subject")?,
         settings: option_tree::from_proto(condition.settings, "settings")?,
     })
@@ -199,7 +193,7 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
             }),
         }),
         ProgramSpec::Fake(fake) => v1::task_spec::Program::Fake(v1::FakeProgram {
-            runs_for_ms: fake.runs_for.0,
+            runs_for: Some(duration_to_proto(fake.runs_for)),
             fail_first: fake.fail_first,
             exit_code: fake.exit_code,
             output: fake.output.clone(),
@@ -228,8 +222,8 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
         ProgramSpec::Control(Control::Approval(approval)) => {
             v1::task_spec::Program::Approval(v1::ApprovalProgram {
                 message: approval.message.to_string(),
-                role: approval.role.as_str().to_owned(),
-                on_timeout: approval.on_timeout.as_str().to_owned(),
+                role: approval.role.to_proto(),
+                on_timeout: approval.on_timeout.to_proto(),
             })
         }
         ProgramSpec::Control(Control::Job(job)) => v1::task_spec::Program::Job(v1::JobProgram {
@@ -250,17 +244,19 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
                 date: awaited.date.as_ref().map(ToString::to_string),
             })
         }
-        ProgramSpec::Control(Control::Delay(delay)) => v1::task_spec::Program::DelayMs(delay.0),
+        ProgramSpec::Control(Control::Delay(delay)) => {
+            v1::task_spec::Program::Delay(duration_to_proto(*delay))
+        }
         ProgramSpec::Wait(wait) => {
             let condition = |condition: &Condition| v1::Condition {
-                kind: condition.kind.as_str().to_owned(),
+                kind: condition.kind.to_proto(),
                 subject: condition.subject.to_string(),
                 settings: option_tree::to_proto(&condition.settings),
             };
             v1::task_spec::Program::Wait(v1::WaitProgram {
                 conditions: wait.conditions.iter().map(condition).collect(),
-                every_ms: wait.every.0,
-                timeout_ms: wait.timeout.map(|timeout| timeout.0),
+                every: Some(duration_to_proto(wait.every)),
+                timeout: wait.timeout.map(duration_to_proto),
                 runs_anyway: wait.runs_anyway,
                 skips: wait.skips,
             })

@@ -2,15 +2,16 @@
 
 use berth_types::job_spec::rules::Violation;
 use berth_types::job_spec::{
-    AllowFailure, Constraint, Container, ControlFlow, Count, FailureKind, Network, OnDisconnect,
-    PlacementOptions, Predicate, Retry, RuntimeOptions, SecurityOptions, Spread, StopOptions, StopScope,
-    StopSignal, TaskRole, TaskSpec, Trigger, VolumeMount,
+    AllowFailure, Constraint, Container, ControlFlow, Count, DEFAULT_REQUESTS, FailureKind, Network,
+    OnDisconnect, PlacementOptions, Predicate, ProgramSpec, Retry, RuntimeOptions, SecurityOptions, Spread,
+    StopOptions, StopScope, StopSignal, TaskRole, TaskSpec, Trigger, VolumeMount, Wait, delay_bounds,
 };
-use berth_types::time::Millis;
+use berth_types::resources::MEMORY;
 
 use super::{file, program, service};
-use crate::convert::field::{convert_each, narrow, parse_keyword, required};
-use crate::convert::{Error, ErrorKind};
+use crate::convert::field::{convert_each, narrow, required};
+use crate::convert::time::{duration_to_proto, optional_duration, parse_duration};
+use crate::convert::{Error, ErrorKind, ProtoEnum};
 use crate::v1;
 
 pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
@@ -29,45 +30,44 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
         | v1::task_spec::Program::Approval(_)
         | v1::task_spec::Program::Job(_)
         | v1::task_spec::Program::WaitForRun(_)
-        | v1::task_spec::Program::DelayMs(_)
+        | v1::task_spec::Program::Delay(_)
         | v1::task_spec::Program::GroupEntry(_)
         | v1::task_spec::Program::GroupExit(_)
         | v1::task_spec::Program::Remote(_) => Container::default(),
     };
+
+    let program = program::from_proto(program)?;
+    let retry = match task.retry {
+        Some(retry) => retry_from_proto(retry).map_err(|error| error.in_field("retry"))?,
+        None if task.service.is_some() => Retry::default(),
+        None => program.default_retry(),
+    };
+
     Ok(TaskSpec {
         name: task.name,
         after: convert_each(task.after, "after", |position| narrow(position, u16::MAX.into(), ""))?,
-        trigger: parse_keyword(&task.trigger_rule, &Trigger::ALL, Trigger::as_str, "trigger_rule")?
-            .unwrap_or_default(),
+        trigger: Trigger::from_optional(task.trigger_rule, "trigger_rule")?.unwrap_or_default(),
         flow,
-        role: parse_keyword(&task.role, &TaskRole::ALL, TaskRole::as_str, "role")?.unwrap_or_default(),
-        count: count_from_proto(required(task.count, "count")?)?,
-        program: program::from_proto(program)?,
+        role: TaskRole::from_optional(task.role, "role")?.unwrap_or_default(),
+        count: task.count.map(count_from_proto).transpose()?.unwrap_or(Count::Single),
+        program,
         resources: task.resources,
         memory_max: task.memory_max_bytes,
         env: program::settings_from_proto(task.env, "env")?,
-        retry: match task.retry {
-            None if task.service.is_some() => Retry::default(),
-            retry => retry_from_proto(required(retry, "retry")?).map_err(|error| error.in_field("retry"))?,
-        },
+        retry,
         service: task
             .service
             .map(service::task_from_proto)
             .transpose()
             .map_err(|error| error.in_field("service"))?,
         runtime: RuntimeOptions {
-            timeout: task.timeout_ms.map(Millis),
-            stop_grace: Millis(task.stop_grace_ms),
-            network: parse_keyword(&task.network, &Network::ALL, Network::as_str, "network")?,
+            timeout: optional_duration(task.timeout, "timeout")?,
+            stop_grace: optional_duration(task.stop_grace, "stop_grace")?
+                .unwrap_or(RuntimeOptions::STOP_GRACE),
+            network: Network::from_optional(task.network, "network")?,
             stop: StopOptions {
-                signal: parse_keyword(
-                    &task.stop_signal,
-                    &StopSignal::ALL,
-                    StopSignal::as_str,
-                    "stop_signal",
-                )?,
-                scope: parse_keyword(&task.stop_scope, &StopScope::ALL, StopScope::as_str, "stop_scope")?
-                    .unwrap_or_default(),
+                signal: StopSignal::from_optional(task.stop_signal, "stop_signal")?,
+                scope: StopScope::from_optional(task.stop_scope, "stop_scope")?.unwrap_or_default(),
             },
         },
         on_disconnect: task
@@ -86,7 +86,7 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
         security: security_from_proto(task.security.unwrap_or_default()),
         placement: PlacementOptions {
             gang: task.gang,
-            gang_timeout: task.gang_timeout_ms.map(Millis),
+            gang_timeout: optional_duration(task.gang_timeout, "gang_timeout")?,
             spread: task.spread.map(spread_from_proto).transpose()?,
             max_parallel: task.max_parallel,
             semaphores: task.semaphores,
@@ -120,16 +120,37 @@ fn flow_from_proto(task: &v1::TaskSpec) -> Result<ControlFlow, Error> {
     })
 }
 
-/// Returns the keyword for a value, or an empty string for the default.
-fn keyword<T: Default + PartialEq>(value: T, to_str: fn(T) -> &'static str) -> String {
-    if value == T::default() { String::new() } else { to_str(value).to_owned() }
+/// Adds the requests for CPU and memory that a task omits, if it runs on a node.
+pub(super) fn add_default_requests(task: &mut TaskSpec) {
+    if task.control().is_some() {
+        return;
+    }
+
+    let only_polls =
+        matches!(task.program, ProgramSpec::Wait(_) | ProgramSpec::Remote(_) | ProgramSpec::Sql(_));
+    let has_limits = task.memory_max.is_some()
+        || task.cpu_max.is_some()
+        || task.disk_max.is_some()
+        || task.processes.is_some();
+    if only_polls && task.resources.is_empty() && !has_limits {
+        task.resources = Wait::default_resources();
+        return;
+    }
+
+    for (name, default) in DEFAULT_REQUESTS {
+        let amount = match task.memory_max {
+            Some(limit) if name == MEMORY => default.min(limit),
+            _ => default,
+        };
+        task.resources.entry(name.to_owned()).or_insert(amount);
+    }
 }
 
 pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
     v1::TaskSpec {
         name: task.name.clone(),
         after: task.after.iter().copied().map(u32::from).collect(),
-        trigger_rule: keyword(task.trigger, Trigger::as_str),
+        trigger_rule: task.trigger.to_proto(),
         condition: task.flow.condition.as_ref().map_or("", Predicate::text).to_owned(),
         outputs: task.flow.outputs.iter().copied().map(u32::from).collect(),
         setup: task.flow.setup,
@@ -137,7 +158,7 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         is_postcondition: task.flow.is_postcondition,
         allow_failure: task.flow.allow_failure.map(|allowed| allowed.to_string()).unwrap_or_default(),
         skip_exit_codes: task.flow.skip_exit_codes.clone(),
-        role: keyword(task.role, TaskRole::as_str),
+        role: task.role.to_proto(),
         count: Some(match &task.count {
             Count::Single => v1::task_spec::Count::Single(v1::Single {}),
             Count::Fixed(count) => v1::task_spec::Count::Fixed(*count),
@@ -153,26 +174,26 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         env: program::settings_to_proto(&task.env),
         service: task.service.as_deref().map(service::task_to_proto),
         retry: (task.service.is_none() || task.retry != Retry::default()).then(|| v1::Retry {
-            max_attempts: task.retry.max_attempts,
-            initial_ms: task.retry.initial.0,
-            factor_milli: task.retry.factor_milli,
-            max_ms: task.retry.max.0,
-            jitter_ms: task.retry.jitter.0,
+            max_attempts: Some(task.retry.max_attempts),
+            initial: Some(duration_to_proto(task.retry.initial)),
+            factor_milli: Some(task.retry.factor_milli),
+            max: Some(duration_to_proto(task.retry.max)),
+            jitter: Some(duration_to_proto(task.retry.jitter)),
             on: task.retry.on.iter().map(FailureKind::to_string).collect(),
             not_on: task.retry.not_on.iter().map(FailureKind::to_string).collect(),
         }),
-        timeout_ms: task.runtime.timeout.map(|Millis(duration)| duration),
-        stop_grace_ms: task.runtime.stop_grace.0,
-        stop_signal: task.runtime.stop.signal.map_or("", StopSignal::as_str).to_owned(),
-        stop_scope: keyword(task.runtime.stop.scope, StopScope::as_str),
-        network: task.runtime.network.map(|network| network.as_str().to_owned()).unwrap_or_default(),
+        timeout: task.runtime.timeout.map(duration_to_proto),
+        stop_grace: Some(duration_to_proto(task.runtime.stop_grace)),
+        stop_signal: task.runtime.stop.signal.map_or(0, StopSignal::to_proto),
+        stop_scope: task.runtime.stop.scope.to_proto(),
+        network: task.runtime.network.map_or(0, Network::to_proto),
         on_disconnect: task.on_disconnect.map(disconnect_to_proto),
         constraints: task.constraints.iter().map(Constraint::to_string).collect(),
         volumes: task.volumes.iter().map(volume_to_proto).collect(),
         files: task.files.iter().map(file::to_proto).collect(),
         one_per_node: task.one_per_node,
         gang: task.placement.gang,
-        gang_timeout_ms: task.placement.gang_timeout.map(|duration| duration.0),
+        gang_timeout: task.placement.gang_timeout.map(duration_to_proto),
         spread: task.placement.spread.clone().map(|Spread { over, shares }| v1::Spread { over, shares }),
         max_parallel: task.placement.max_parallel,
         semaphores: task.placement.semaphores.clone(),
@@ -227,12 +248,17 @@ fn count_from_proto(count: v1::task_spec::Count) -> Result<Count, Error> {
 }
 
 fn retry_from_proto(retry: v1::Retry) -> Result<Retry, Error> {
+    let default = Retry::default();
+    let initial = optional_duration(retry.initial, "initial")?;
+    let max = optional_duration(retry.max, "max")?;
+    let (initial, max) = delay_bounds(initial, max, default.initial, default.max);
+
     Ok(Retry {
-        max_attempts: retry.max_attempts,
-        initial: Millis(retry.initial_ms),
-        factor_milli: retry.factor_milli,
-        max: Millis(retry.max_ms),
-        jitter: Millis(retry.jitter_ms),
+        max_attempts: retry.max_attempts.unwrap_or(default.max_attempts),
+        initial,
+        factor_milli: retry.factor_milli.unwrap_or(default.factor_milli),
+        max,
+        jitter: optional_duration(retry.jitter, "jitter")?.unwrap_or_default(),
         on: causes_from_proto(retry.on, "on")?,
         not_on: causes_from_proto(retry.not_on, "not_on")?,
     })
@@ -250,14 +276,18 @@ fn disconnect_from_proto(policy: v1::OnDisconnect) -> Result<OnDisconnect, Error
     match required(policy.policy, "policy")? {
         v1::on_disconnect::Policy::Replace(v1::Replace {}) => Ok(OnDisconnect::Replace),
         v1::on_disconnect::Policy::KeepRunning(v1::KeepRunning {}) => Ok(OnDisconnect::KeepRunning),
-        v1::on_disconnect::Policy::StopAfterMs(duration) => Ok(OnDisconnect::StopAfter(Millis(duration))),
+        v1::on_disconnect::Policy::StopAfter(duration) => {
+            parse_duration(duration, "stop_after").map(OnDisconnect::StopAfter)
+        }
     }
 }
 
 fn disconnect_to_proto(policy: OnDisconnect) -> v1::OnDisconnect {
     let policy = match policy {
         OnDisconnect::Replace => v1::on_disconnect::Policy::Replace(v1::Replace {}),
-        OnDisconnect::StopAfter(Millis(duration)) => v1::on_disconnect::Policy::StopAfterMs(duration),
+        OnDisconnect::StopAfter(duration) => {
+            v1::on_disconnect::Policy::StopAfter(duration_to_proto(duration))
+        }
         OnDisconnect::KeepRunning => v1::on_disconnect::Policy::KeepRunning(v1::KeepRunning {}),
     };
     v1::OnDisconnect { policy: Some(policy) }

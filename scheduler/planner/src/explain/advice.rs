@@ -130,7 +130,7 @@ fn guarantee_command(state: &State, tenant: &str, amounts: NamedResources) -> Op
     let mut settings = state.tenant_in_tree(tenant);
     settings.policy.guarantee.extend(amounts);
 
-    let command = Command::ApplyTenants { tenants: vec![settings], force: false };
+    let command = Command::replace_tenants(vec![settings], false);
     if let Reply::Rejected(_) = simulate(&mut state.clone(), command, state.time()).reply {
         return None;
     }

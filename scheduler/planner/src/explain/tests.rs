@@ -77,7 +77,7 @@ fn c19_quota_reason_shows_usage_and_limit() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
     let limit = [("cpu".to_owned(), 2500)].into();
-    cluster.execute(Command::ApplyTenant(TenantSpec {
+    cluster.execute(Command::apply_tenant(TenantSpec {
         name: "acme".into(),
         weight: 1,
         limit,
@@ -416,7 +416,7 @@ fn counts_tasks_ahead_by_priority() {
 fn detects_unschedulable_tasks_before_submission() {
     let mut cluster = Cluster::new();
     let limit = [("memory".to_owned(), 512 << 20)].into();
-    cluster.execute(Command::ApplyTenant(TenantSpec {
+    cluster.execute(Command::apply_tenant(TenantSpec {
         name: "acme".into(),
         weight: 1,
         limit,

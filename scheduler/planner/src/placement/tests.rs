@@ -184,7 +184,7 @@ impl TestLeader {
     /// Applies tenant settings. Returns the rejection message, or an empty string.
     fn set(&mut self, tenants: &[&str], force: bool) -> String {
         let before = self.state().hash();
-        let command = Command::ApplyTenants { tenants: tenants.iter().copied().map(tenant).collect(), force };
+        let command = Command::replace_tenants(tenants.iter().copied().map(tenant).collect(), force);
         let Reply::Rejected(rejection) = self.apply(command) else { return String::new() };
         assert_eq!(self.state().hash(), before);
         rejection.to_string()

@@ -1,7 +1,7 @@
 use berth_state::testing::Cluster;
 use berth_state::testing::Fixture;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::command::{Command, ProviderResponse};
+use berth_types::command::{Command, ProviderResponse, UpdateMask};
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{ClassHandle, NodeHandle, RunHandle, TenantHandle};
 use berth_types::job_spec::{Count, ExecutorKind, OnDisconnect, TaskSpec};
@@ -26,6 +26,10 @@ struct TestPool {
 }
 
 fn apply_pool(name: &str, min: u32, max: u32) -> Command {
+    Command::ApplyPool { spec: pool_spec(name, min, max), mask: UpdateMask::all() }
+}
+
+fn pool_spec(name: &str, min: u32, max: u32) -> PoolSpec {
     let shape = Shape {
         resources: test_node("").facts.capacity,
         attributes: [].into(),
@@ -39,7 +43,7 @@ fn apply_pool(name: &str, min: u32, max: u32) -> Command {
         cool_down: COOL_DOWN,
         start_timeout: START_TIMEOUT,
     };
-    Command::ApplyPool(PoolSpec { name: name.into(), packing: Packing::Spread, scaling: Some(scaling) })
+    PoolSpec { name: name.into(), packing: Packing::Spread, scaling: Some(scaling) }
 }
 
 impl TestPool {
@@ -367,11 +371,11 @@ impl TestPool {
     }
 
     fn add_pool(&mut self, name: &str, cores: u64, gpus: u64) {
-        let Command::ApplyPool(mut spec) = apply_pool(name, 0, 9) else { unreachable!() };
+        let mut spec = pool_spec(name, 0, 9);
         let resources = &mut spec.scaling.as_mut().unwrap().shape.resources;
         resources.insert("cpu".into(), cores * 1000);
         resources.extend((gpus > 0).then(|| ("gpu".into(), gpus * 1000)));
-        self.cluster.execute(Command::ApplyPool(spec));
+        self.cluster.execute(Command::ApplyPool { spec, mask: UpdateMask::all() });
     }
 
     /// Advances time, scales until nothing changes, and returns the pool of each starting instance.
@@ -476,8 +480,8 @@ fn the_shape_is_tried_again_after_one_bad_instance() {
 #[test]
 fn an_idle_instance_is_the_last_choice() {
     let (mut pool, instance, _) = TestPool::with_instance();
-    let Command::ApplyPool(spec) = apply_pool("p", 0, 1) else { unreachable!() };
-    pool.cluster.execute(Command::ApplyPool(PoolSpec { packing: Packing::BinPack, ..spec }));
+    let spec = PoolSpec { packing: Packing::BinPack, ..pool_spec("p", 0, 1) };
+    pool.cluster.execute(Command::ApplyPool { spec, mask: UpdateMask::all() });
     let mut permanent = test_node("permanent");
     permanent.facts.capacity.insert("cpu".into(), 16_000);
     pool.cluster.execute(Command::RegisterNode(permanent));

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use berth_proto::v1;
+use berth_proto::{time, v1};
 use berth_state::State;
 use berth_types::id::{JobHandle, SpecHandle};
 use berth_types::model::Step;
@@ -96,7 +96,12 @@ fn column(state: &State, rows: &Rows<'_>, found: FoundRun) -> v1::GridColumn {
         durations_ms[row] = step.times.duration().map_or(0, |duration| duration.0.max(1));
         queue_wait_ms = queue_wait_ms.max(step.times.queue_wait().map(|wait| wait.0));
     }
-    v1::GridColumn { run, states: states.into_iter().collect(), durations_ms, queue_wait_ms }
+    v1::GridColumn {
+        run,
+        states: states.into_iter().collect(),
+        durations: durations_ms.into_iter().map(time::duration).collect(),
+        queue_wait: queue_wait_ms.map(time::duration),
+    }
 }
 
 /// See `GridColumn.states`.
@@ -138,8 +143,8 @@ mod tests {
         let grid = page(&cluster.state, job, Cursor::START, 10, CELLS_MAX);
         assert_eq!(grid.tasks, ["added", "load", "dropped"]);
         assert_eq!([&grid.columns[0].states, &grid.columns[1].states], ["wp-", "-fu"]);
-        assert_eq!(grid.columns[1].durations_ms, [0, 2_000, 0]);
-        assert_eq!(grid.columns[1].queue_wait_ms, Some(300));
+        assert_eq!(grid.columns[1].durations, [0, 2_000, 0].map(time::duration));
+        assert_eq!(grid.columns[1].queue_wait, Some(time::duration(300)));
 
         let first = page(&cluster.state, job, Cursor::START, 10, 5);
         assert_eq!((first.tasks.len(), first.columns.len()), (2, 1));
@@ -150,6 +155,7 @@ mod tests {
         cluster.advance_all();
         let compacted = page(&cluster.state, job, Cursor::START, 10, CELLS_MAX).columns.remove(1);
         let run = compacted.run.unwrap();
-        assert_eq!([compacted.states, run.status, run.started_by], ["", "failed", "ann"]);
+        assert_eq!(run.status(), v1::RunStatus::Failed);
+        assert_eq!([compacted.states, run.started_by], ["", "ann"]);
     }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_proto::agent::Measurement;
+use berth_proto::time;
 use berth_proto::v1::{InstanceSample, ResourceSample, Usage, UsageSample};
 use berth_state::State;
 use berth_state::quota::Quota;
@@ -150,7 +151,8 @@ fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
         let attempt = state.attempt(handle);
         let step = state.step_of_attempt(handle);
         // Without an earlier reading, use the average since the attempt started.
-        let at_start = attempt.started.map(|at| Usage { time_ms: at.0, ..Usage::default() });
+        let at_start =
+            attempt.started.map(|at| Usage { time: Some(time::timestamp(at.0)), ..Usage::default() });
         let cpu = previous.get(&handle).or(at_start.as_ref()).and_then(|before| millicores(before, reading));
         let measured = [(CPU, cpu), (MEMORY, Some(reading.memory_bytes))].map(|(resource, value)| {
             let capacity = state.node(attempt.node).facts.capacity.get(resource)?;
@@ -171,8 +173,9 @@ fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
 /// Returns the CPU usage between two readings, or `None` if the node's clock or counter went backwards. The period
 /// counts as at least a second, because setting up the sandbox would dominate a shorter one.
 fn millicores(before: &Usage, after: &Usage) -> Option<u64> {
-    let elapsed_ms = after.time_ms.checked_sub(before.time_ms)?.max(1000);
-    Some(after.cpu_ms.checked_sub(before.cpu_ms)?.checked_mul(1000)? / elapsed_ms)
+    let elapsed_ms = time::timestamp_ms(after.time).checked_sub(time::timestamp_ms(before.time))?.max(1000);
+    let cpu_ms = time::duration_ms(after.cpu).checked_sub(time::duration_ms(before.cpu))?;
+    Some(cpu_ms.checked_mul(1000)? / elapsed_ms)
 }
 
 /// Adds measurements of CPU and memory to a sample.
@@ -191,7 +194,7 @@ pub(super) fn task_allocation(spec: &TaskSpec) -> UsageSample {
         let requested = spec.resources.get(resource).copied().unwrap_or(0);
         Some(ResourceSample { requested, limit, ..ResourceSample::default() })
     });
-    UsageSample { time_ms: 0, cpu, memory, instances: None }
+    UsageSample { time: None, cpu, memory, instances: None }
 }
 
 /// Returns the requests, guarantees and limits of a tenant, node or service.
@@ -234,7 +237,7 @@ pub(super) fn allocation(state: &State, owner: Owner) -> UsageSample {
         desired: service.desired,
         unavailable: service.desired.saturating_sub(service.ready),
     });
-    UsageSample { time_ms: 0, cpu, memory, instances }
+    UsageSample { time: None, cpu, memory, instances }
 }
 
 #[cfg(test)]
@@ -252,9 +255,22 @@ mod tests {
         let run = cluster.run(test_job("j", vec![test_task("a", &[])]));
         let attempt = cluster.place(cluster.task(run, 0, 0), own).unwrap();
         let state = &cluster.state;
-        let previous = [(attempt, Usage { time_ms: 10_000, cpu_ms: 1_000, ..Usage::default() })].into();
+        let previous = [(
+            attempt,
+            Usage {
+                time: Some(time::timestamp(10_000)),
+                cpu: Some(time::duration(1_000)),
+                ..Usage::default()
+            },
+        )]
+        .into();
         let measured = |node, time_ms, cpu_ms, memory_bytes| {
-            let usage = Some(Usage { time_ms, cpu_ms, memory_bytes, ..Usage::default() });
+            let usage = Some(Usage {
+                time: Some(time::timestamp(time_ms)),
+                cpu: Some(time::duration(cpu_ms)),
+                memory_bytes,
+                ..Usage::default()
+            });
             let report = [attempt.0, attempt.0, u64::MAX].map(|attempt| Measurement {
                 attempt,
                 usage,

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use berth_proto::time;
 use berth_proto::v1::{InstanceSample, ResourceSample, UsageSample};
 use berth_types::time::{Millis, Timestamp};
 
@@ -78,7 +79,12 @@ impl Series {
                 desired: desired.into(),
                 unavailable: unavailable.into(),
             });
-            UsageSample { time_ms: point.time.0, cpu: Some(cpu), memory: Some(memory), instances }
+            UsageSample {
+                time: Some(time::timestamp(point.time.0)),
+                cpu: Some(cpu),
+                memory: Some(memory),
+                instances,
+            }
         })
     }
 }

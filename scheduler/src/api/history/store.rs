@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use berth_proto::time;
 use berth_proto::v1::{UsageHistory, UsageSample};
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, TenantHandle};
 use berth_types::time::{Millis, Timestamp};
@@ -139,8 +140,10 @@ impl Samples {
     fn history(&self, series: Option<&Series>, period: Millis) -> UsageHistory {
         let samples = series.into_iter().flat_map(Series::samples);
         UsageHistory {
-            samples: samples.filter(|sample| self.time.since(Timestamp(sample.time_ms)) <= period).collect(),
-            interval_ms: series.map_or(INTERVAL, Series::step).max(self.interval).0,
+            samples: samples
+                .filter(|sample| self.time.since(Timestamp(time::timestamp_ms(sample.time))) <= period)
+                .collect(),
+            interval: Some(time::duration(series.map_or(INTERVAL, Series::step).max(self.interval).0)),
             current: None,
         }
     }
@@ -189,7 +192,10 @@ mod tests {
             samples.record(Timestamp(time), INTERVAL, round(TenantHandle(1), 0..1, 5));
         }
         let kept = samples.of_attempt(AttemptHandle(0)).samples;
-        assert_eq!(kept.iter().map(|sample| sample.time_ms).collect::<Vec<_>>(), [100_000, 200_000]);
+        assert_eq!(
+            kept.iter().map(|sample| time::timestamp_ms(sample.time)).collect::<Vec<_>>(),
+            [100_000, 200_000]
+        );
     }
 
     #[test]

@@ -48,16 +48,16 @@ fn view(
 ) -> v1::JobInstanceView {
     let instance = state.instance_named(child, name);
     let error = instance_error(state, child, name);
-    let label = match instance.map(|(job, _)| state.job(job)).filter(|job| job.enabled) {
-        _ if error.is_some() => "blocked",
-        _ if state.is_instance_outdated(child, name) => "pending",
-        None => "stopped",
-        Some(job) if job.pause.is_some() => "paused",
-        Some(_) => "ready",
+    let instance_state = match instance.map(|(job, _)| state.job(job)).filter(|job| job.enabled) {
+        _ if error.is_some() => v1::JobInstanceState::Blocked,
+        _ if state.is_instance_outdated(child, name) => v1::JobInstanceState::Pending,
+        None => v1::JobInstanceState::Stopped,
+        Some(job) if job.pause.is_some() => v1::JobInstanceState::Paused,
+        Some(_) => v1::JobInstanceState::Ready,
     };
     v1::JobInstanceView {
         tenant: state.tenant(child).name.clone(),
-        state: label.to_owned(),
+        state: instance_state.into(),
         error: error.map(|error| error.to_string()).unwrap_or_default(),
         template_version: instance.map(|(_, link)| link.version),
         job: instance.map(|(job, _)| render::job(state, job, runs, false, budget)),

@@ -31,7 +31,7 @@ pub(in crate::api) fn parse(
 fn reply(request: v1::ParseRequest) -> v1::ParseReply {
     let (spec, report) = match berth_spec::parse(request.text.as_bytes(), &request.name) {
         Ok(mut parsed) => {
-            if !parsed.has_field("tenant") && !request.tenant.is_empty() {
+            if !parsed.has_field("tenant") {
                 parsed.job.tenant = request.tenant;
             }
             (Some(job_spec::to_proto(&parsed.job)), parsed.report([]))
@@ -56,5 +56,62 @@ fn violation(found: Diagnostic) -> v1::FieldViolation {
         message: found.message,
         help: found.help.unwrap_or_default(),
         severity: severity.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const JOB: &str = "kind: Job\ntasks: [{ name: j, exec: { command: [date] } }]";
+
+    /// Checks that a message means the same as this YAML, if it has only names, a program and what `set` adds.
+    /// `set` also gets the complete message.
+    fn assert_same(yaml: &str, set: impl FnOnce(&mut v1::JobSpec, v1::JobSpec)) {
+        let text = format!("apiVersion: berth/v1\nname: j\n{yaml}\n");
+        let expected = berth_spec::parse(text.as_bytes(), "job.yaml").unwrap().job;
+        let complete = job_spec::to_proto(&expected);
+
+        let v1::TaskSpec { name, program, .. } = complete.tasks[0].clone();
+        let tasks = vec![v1::TaskSpec { name, program, ..Default::default() }];
+        let mut minimal =
+            v1::JobSpec { tenant: "default".into(), name: "j".into(), tasks, ..Default::default() };
+        set(&mut minimal, complete);
+
+        assert_eq!(job_spec::from_client(minimal).unwrap(), expected, "{yaml}");
+    }
+
+    #[test]
+    fn unset_fields_of_a_task_have_the_defaults_of_yaml() {
+        let with = |field: &str| JOB.replace("name: j", &format!("name: j, {field}"));
+
+        assert_same(JOB, |_, _| {});
+        assert_same(&with("retry: { max_attempts: 3 }"), |spec, _| {
+            spec.tasks[0].retry = Some(v1::Retry { max_attempts: Some(3), ..Default::default() });
+        });
+        assert_same(&with("resources: { memory_max: 32Mi }"), |spec, _| {
+            spec.tasks[0].memory_max_bytes = Some(32 << 20);
+        });
+    }
+
+    #[test]
+    fn unset_fields_of_a_schedule_have_the_defaults_of_yaml() {
+        for depends_on_past in [false, true] {
+            let yaml = format!("{JOB}\nschedule: {{ every: 1h }}\ndepends_on_past: {depends_on_past}");
+            assert_same(&yaml, |spec, complete| {
+                let patterns = complete.schedule.unwrap().when.unwrap().patterns;
+                let when = Some(v1::When { patterns, ..Default::default() });
+                spec.schedule = Some(v1::Schedule { when, ..Default::default() });
+                spec.depends_on_past = depends_on_past;
+            });
+        }
+    }
+
+    #[test]
+    fn unset_fields_of_a_service_have_the_defaults_of_yaml() {
+        assert_same("kind: Service\nexec: { command: [date] }", |spec, _| {
+            spec.service = Some(v1::ServiceSpec::default());
+            spec.tasks[0].service = Some(v1::ServiceTask::default());
+        });
     }
 }

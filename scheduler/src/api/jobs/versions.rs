@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use berth_proto::time;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
 use berth_types::id::JobHandle;
@@ -18,7 +19,7 @@ pub(super) fn list(state: &State, job: JobHandle) -> Vec<v1::JobVersionView> {
         let author = version.author.as_deref().cloned().unwrap_or_default();
         v1::JobVersionView {
             version: number,
-            applied_ms: version.applied.0,
+            applied_at: Some(time::timestamp(version.applied.0)),
             by: author.user,
             note: author.note,
         }

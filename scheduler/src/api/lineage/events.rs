@@ -1,5 +1,6 @@
 //! The `Events` service: external events that trigger jobs.
 
+use berth_proto::time;
 use berth_proto::v1::events_server::Events;
 use berth_proto::v1::{self, ErrorCode};
 use berth_types::command::reply::Reply;
@@ -10,20 +11,17 @@ use tonic::{Request, Response, Status};
 
 use crate::api::authorize::Authorized;
 use crate::api::jobs::find_job;
-use crate::api::{Api, Subsystems, error_status, invalid, parse_idempotency_key, unexpected};
-use crate::auth::Resource;
+use crate::api::{Api, Subsystems, error_status, invalid, key_or_random, pagination, unexpected};
 use crate::notifier::signature::SignedContent;
 
 /// Maximum difference between a signed request's timestamp and the server's clock, in seconds.
 const TIMESTAMP_TOLERANCE_S: u64 = 300;
-const LISTED_MAX: usize = 200;
 
 #[tonic::async_trait]
 impl Events for Api {
     async fn emit(&self, request: Request<v1::EmitRequest>) -> Result<Response<v1::EmitReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
-        let key = parse_idempotency_key(&request.idempotency_key)?
-            .ok_or_else(|| invalid("idempotency_key", "missing"))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
+        let key = key_or_random(&request.idempotency_key)?;
         let v1::EmitRequest { tenant, name, id, data, .. } = request;
         let id = if id.is_empty() { RunId(key.0).to_string() } else { id };
         emit(&admitted, Some(key), Emit { tenant, name, id, data }).await
@@ -56,7 +54,7 @@ impl Events for Api {
         &self,
         request: Request<v1::ListEventsRequest>,
     ) -> Result<Response<v1::ListEventsReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
         let as_of_index = view.applied.index;
@@ -66,16 +64,16 @@ impl Events for Api {
         }
         let event_queue =
             state.event_queue(job).ok_or_else(|| invalid("job", "the spec has no `events` field"))?;
-        let events =
-            state.trigger_events(job, event_queue.first..event_queue.next).rev().take(LISTED_MAX).cloned();
-        let events =
-            events.map(|TriggerEvent { name, id, data, received: at, run, .. }| v1::TriggerEventView {
-                name,
-                id,
-                data,
-                at_ms: at.0,
-                run: run.map(|run| run.to_string()).unwrap_or_default(),
-            });
+        let newest = pagination::parse_token(&request.page_token)?.unwrap_or(u64::MAX);
+        let numbers = event_queue.first..event_queue.next.min(newest.saturating_add(1));
+        let numbered = |number: u64| Some((number, state.trigger_events(job, number..number + 1).next()?));
+        let (events, next_page_token) = pagination::paginate(
+            numbers.rev().filter_map(numbered),
+            pagination::size(request.page_size),
+            |(_, event)| render_event(event),
+            |(number, _)| number.to_string(),
+        );
+
         let why = state.next_batch(job).map(|batch| match state.event_queue_blocker(job) {
             Some(blocker) => blocker.describe().to_owned(),
             None => format!("a run starts at {}, unless more events arrive", batch.due.rfc3339()),
@@ -83,7 +81,8 @@ impl Events for Api {
         let waiting = event_queue.next - event_queue.first_waiting;
         let why = why.unwrap_or_default();
         Ok(Response::new(v1::ListEventsReply {
-            events: events.collect(),
+            events,
+            next_page_token,
             waiting,
             wait_reason: why,
             as_of_index,
@@ -102,5 +101,15 @@ async fn emit(
             Ok(Response::new(v1::EmitReply { id, jobs, duplicates: repeated, index }))
         }
         (_, other) => Err(unexpected(&other)),
+    }
+}
+
+fn render_event(event: &TriggerEvent) -> v1::TriggerEventView {
+    v1::TriggerEventView {
+        name: event.name.clone(),
+        id: event.id.clone(),
+        data: event.data.clone(),
+        time: Some(time::timestamp(event.received.0)),
+        run: event.run.map(|run| run.to_string()).unwrap_or_default(),
     }
 }

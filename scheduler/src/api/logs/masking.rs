@@ -38,8 +38,8 @@ impl MaskedStream {
         data.drain(..skip);
         let locator = self.next.locator.clone();
         let piece = Some(log_chunk::Piece::Data(data.into()));
-        let written_ms = self.next.written_ms;
-        let chunk = v1::LogChunk { locator, offset: offset.saturating_add(skip as u64), piece, written_ms };
+        let written_at = self.next.written_at;
+        let chunk = v1::LogChunk { locator, offset: offset.saturating_add(skip as u64), piece, written_at };
         matches!(&chunk.piece, Some(log_chunk::Piece::Data(data)) if !data.is_empty()).then_some(chunk)
     }
 }
@@ -54,7 +54,7 @@ pub(super) fn mask_secrets(
     futures_util::stream::unfold((chunks, streams, mask), move |(mut chunks, mut streams, mask)| async move {
         let mut out = Vec::new();
         match chunks.next().await? {
-            Ok(v1::LogChunk { locator, offset, piece: Some(log_chunk::Piece::Data(data)), written_ms }) => {
+            Ok(v1::LogChunk { locator, offset, piece: Some(log_chunk::Piece::Data(data)), written_at }) => {
                 // The node chooses the stream number and the offset, so neither can be relied on.
                 let stream = locator.as_ref().map_or(0, |locator| locator.stream().into());
                 let masked = streams.entry(stream).or_insert_with(|| MaskedStream {
@@ -71,7 +71,7 @@ pub(super) fn mask_secrets(
                     locator,
                     offset: offset.saturating_add(data.len() as u64),
                     piece: None,
-                    written_ms,
+                    written_at,
                 };
                 out.extend(masked.chunk(offset.saturating_sub(before as u64), output).map(Ok));
             }

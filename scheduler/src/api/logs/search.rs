@@ -8,18 +8,19 @@ use berth_daemon::tasks::OnFailure;
 use berth_logstore::catalog::Catalog;
 use berth_logstore::chunk::{Kind, Source};
 use berth_logstore::index::IndexRequest;
-use berth_logstore::level;
+use berth_logstore::level::{self, Level};
 use berth_logstore::line::{Field, LogLine};
 use berth_logstore::query::Query;
 use berth_logstore::results::{LineId, SearchResults};
 use berth_logstore::search::{Context, Hits};
+use berth_proto::time;
 use berth_proto::v1::search_server::Search;
 use berth_proto::v1::{self, ErrorCode};
 use berth_types::time::Timestamp;
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
-use crate::api::{Api, Subsystems, error_status, invalid, pagination};
+use crate::api::{Api, Subsystems, error_status, pagination};
 use crate::auth::{Action, Resource, Scope};
 
 /// Time limit that applies separately to the index lookup and to the scan of unindexed chunks. Clients time
@@ -48,13 +49,10 @@ impl Search for Api {
         if !admitted.may(Action::Manage) {
             query.exclude(Field::Kind, Kind::Audit.as_str());
         }
-        let first =
-            match request.page_token.as_str() {
-                "" => None,
-                token => Some(LineId::parse(token).ok_or_else(|| {
-                    invalid("page_token", "must be the token returned with the previous page")
-                })?),
-            };
+        let first = match request.page_token.as_str() {
+            "" => None,
+            token => Some(LineId::parse(token).ok_or_else(pagination::invalid_token)?),
+        };
         if let Some(first) = first {
             query.time_ms.end = query.time_ms.end.min(first.time_ms.saturating_add(1));
         }
@@ -103,12 +101,12 @@ impl RenderOptions {
                 pattern: level::pattern(&line.text),
                 lines: group.lines,
                 jobs: u32::try_from(group.jobs.len()).unwrap_or(u32::MAX),
-                oldest_ms: group.oldest_ms,
+                oldest_at: Some(time::timestamp(group.oldest_ms)),
                 newest: Some(hit(group.newest, &line, query)),
             })
         });
         let bars = tally.buckets.iter().map(|(&from_ms, bar)| v1::HistogramBar {
-            from_ms,
+            start_time: Some(time::timestamp(from_ms)),
             lines: bar.lines,
             errors: bar.errors,
         });
@@ -118,7 +116,7 @@ impl RenderOptions {
             next_page_token: next.map(|id| id.to_string()).unwrap_or_default(),
             lines: tally.lines,
             histogram: bars.collect(),
-            bucket_ms: tally.bucket_ms,
+            bucket: Some(time::duration(tally.bucket_ms)),
             groups: groups.collect(),
             partial: self.partial(tally),
             terms: query.words().map(str::to_owned).collect(),
@@ -172,12 +170,26 @@ impl RenderOptions {
 
 fn hit(id: LineId, line: &LogLine<'_>, query: &Query) -> v1::Hit {
     let kind = line.fragment.source.kind();
+    let (hit_kind, stream) = match kind {
+        Kind::Stdout => (v1::HitKind::Log, v1::LogStream::Stdout),
+        Kind::Stderr => (v1::HitKind::Log, v1::LogStream::Stderr),
+        Kind::Event => (v1::HitKind::Event, v1::LogStream::Unspecified),
+        Kind::Error => (v1::HitKind::Error, v1::LogStream::Unspecified),
+        Kind::Audit => (v1::HitKind::Audit, v1::LogStream::Unspecified),
+    };
+    let level = match line.level {
+        Level::Debug => v1::LogLevel::Debug,
+        Level::Info => v1::LogLevel::Info,
+        Level::Warn => v1::LogLevel::Warn,
+        Level::Error => v1::LogLevel::Error,
+    };
+
     let Source { job, run, task, index, attempt, node, .. } = line.fragment.source.clone();
     v1::Hit {
         id: id.to_string(),
-        time_ms: id.time_ms,
-        kind: kind.as_str().to_owned(),
-        level: line.level.as_str().to_owned(),
+        time: Some(time::timestamp(id.time_ms)),
+        kind: hit_kind.into(),
+        level: level.into(),
         tenant: line.tenant.to_owned(),
         job,
         run,
@@ -185,7 +197,7 @@ fn hit(id: LineId, line: &LogLine<'_>, query: &Query) -> v1::Hit {
         index,
         attempt,
         node,
-        stream: kind.stream().unwrap_or_default().to_owned(),
+        stream: stream.into(),
         offset: kind.stream().map_or(0, |_| line.offset),
         text: excerpt(&line.text, query),
         before: Vec::new(),

@@ -3,6 +3,7 @@
 use berth_logstore::catalog::Catalog;
 use berth_logstore::chunk::{Kind, Source};
 use berth_logstore::stream::Stream;
+use berth_proto::time;
 use berth_proto::v1::log_chunk::Piece;
 use berth_proto::v1::read_logs_request::From;
 use berth_proto::v1::{self, ErrorCode, LogStream};
@@ -183,7 +184,7 @@ impl StoredLog {
             Some(From::Offset(offset)) => offset,
             Some(From::TailBytes(bytes)) => stream.end().saturating_sub(bytes),
             Some(From::TailLines(lines)) => stream.tail_lines(lines as usize),
-            Some(From::SinceMs(ms)) => stream.since(ms),
+            Some(From::Since(since)) => stream.since(time::timestamp_ms(since)),
         };
         StreamCursor {
             until: stream.end(),
@@ -214,9 +215,9 @@ impl StreamCursor {
             chunks.extend(self.gap(piece.offset));
             self.next = piece.end();
             bytes += piece.text.len() + size_of::<v1::LogChunk>();
-            let written_ms = if self.times { piece.time_ms } else { 0 };
+            let written_at = self.times.then_some(time::timestamp(piece.time_ms));
             chunks.push(v1::LogChunk {
-                written_ms,
+                written_at,
                 ..self.chunk(piece.offset, Piece::Data(piece.text.into()))
             });
             if bytes >= STEP_BYTES {
@@ -233,7 +234,7 @@ impl StreamCursor {
     }
 
     fn chunk(&self, offset: u64, piece: Piece) -> v1::LogChunk {
-        v1::LogChunk { locator: Some(self.locator.clone()), offset, piece: Some(piece), written_ms: 0 }
+        v1::LogChunk { locator: Some(self.locator.clone()), offset, piece: Some(piece), written_at: None }
     }
 }
 

@@ -7,6 +7,7 @@ use berth_proto::v1;
 use berth_proto::v1::placement_server::Placement;
 use tonic::{Request, Response, Status};
 
+use crate::api::authorize::fill_tenant;
 use crate::api::lineage::facts;
 use crate::api::runs::find_steps;
 use crate::api::runs::list::{FoundRun, find_run_by_prefix};
@@ -28,7 +29,10 @@ impl Placement for Api {
         Ok(Response::new(render::why(&view.state, &scope, &providers, run, steps)))
     }
 
-    async fn plan(&self, request: Request<v1::PlanRequest>) -> Result<Response<v1::PlanReply>, Status> {
+    async fn plan(&self, mut request: Request<v1::PlanRequest>) -> Result<Response<v1::PlanReply>, Status> {
+        if request.get_ref().spec.is_some() {
+            fill_tenant(&mut request, |request| &mut request.spec.get_or_insert_default().tenant);
+        }
         let (admitted, request) = self.auth.admit(request, |request| {
             Resource::Tenant(request.spec.as_ref().map_or("", |spec| spec.tenant.as_str()))
         })?;

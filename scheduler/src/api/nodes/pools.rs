@@ -8,7 +8,7 @@ use berth_proto::v1::{self, ErrorCode};
 use berth_types::command::Command;
 use tonic::{Request, Response, Status};
 
-use crate::api::{Api, error_status, malformed, parse_idempotency_key, render};
+use crate::api::{Api, error_status, malformed, pagination, parse_idempotency_key, render};
 use crate::auth::Resource;
 use crate::autoscaler::Provider;
 
@@ -19,10 +19,10 @@ impl Pools for Api {
         request: Request<v1::ApplyPoolRequest>,
     ) -> Result<Response<v1::ApplyPoolReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let spec = pool::from_proto(request.pool.unwrap_or_default());
-        let spec = spec.map_err(|error| malformed(error.in_field("pool")))?;
+        let (spec, mask) =
+            pool::from_proto(request.pool.unwrap_or_default(), request.update_mask).map_err(malformed)?;
         let (index, _) = admitted
-            .write(parse_idempotency_key(&request.idempotency_key)?, Command::ApplyPool(spec))
+            .write(parse_idempotency_key(&request.idempotency_key)?, Command::ApplyPool { spec, mask })
             .await?;
         Ok(Response::new(v1::ApplyPoolReply { index }))
     }
@@ -33,11 +33,16 @@ impl Pools for Api {
     ) -> Result<Response<v1::ListPoolsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(request.stale_ok).await?;
-        let mut pools: Vec<_> = render::pools(&view.state).into_values().collect();
+        let (mut pools, next_page_token) = pagination::paginate(
+            render::pools(&view.state).into_iter().filter(|(name, _)| *name >= request.page_token.as_str()),
+            pagination::size(request.page_size),
+            |(_, pool)| pool.clone(),
+            |(name, _)| (*name).to_owned(),
+        );
         for pool in &mut pools {
             check_provider(admitted.server.providers.clone(), pool).await;
         }
-        Ok(Response::new(v1::ListPoolsReply { pools, as_of_index: view.applied.index }))
+        Ok(Response::new(v1::ListPoolsReply { pools, next_page_token, as_of_index: view.applied.index }))
     }
 
     async fn get(&self, request: Request<v1::GetPoolRequest>) -> Result<Response<v1::GetPoolReply>, Status> {

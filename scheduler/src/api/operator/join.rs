@@ -5,22 +5,23 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use berth_proto::convert::status::from_status;
-use berth_proto::v1::join_server::Join;
-use berth_proto::v1::{self, ErrorCode};
+use berth_proto::internal;
+use berth_proto::internal::join_server::Join;
+use berth_proto::v1::ErrorCode;
 use berth_raft::driver::ChangeRequest;
 use berth_raft::membership::{MemberId, Suffrage};
 use berth_state::{CertificateStatus, State};
 use berth_tls::{Certificate, CertificateRequest, Credentials, Identity, Keyring};
 use berth_types::command::reply::Reply;
-use berth_types::command::{Command, DrainRequest, IdentityChange, NodeJoin};
+use berth_types::command::{Command, IdentityChange, NodeJoin};
 use berth_types::encoding::stored;
 use berth_types::model::{CertificateClaims, CertificateSerial, JoinTerms, NodeBinding};
 use berth_types::name::NameKind;
-use berth_types::time::Millis;
 use tonic::{Request, Response, Status};
 
 use super::is_address;
 use crate::api::authorize::Authorized;
+use crate::api::nodes::parse_drain;
 use crate::api::{Api, Subsystems, error_status, failed, invalid, unexpected};
 use crate::auth::certificates::{NodeCredential, timestamp};
 use crate::auth::{Peer, Resource};
@@ -35,8 +36,8 @@ const RENEWAL_WAIT: Duration = Duration::from_secs(60);
 impl Join for Api {
     async fn join_node(
         &self,
-        request: Request<v1::JoinNodeRequest>,
-    ) -> Result<Response<v1::JoinNodeReply>, Status> {
+        request: Request<internal::JoinNodeRequest>,
+    ) -> Result<Response<internal::JoinNodeReply>, Status> {
         let presented = presented_certificate(&request).and_then(NodeCredential::of);
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         if !NameKind::Node.is_valid(&request.node) {
@@ -67,13 +68,13 @@ impl Join for Api {
                 Some(add_node(&admitted, &issuer, request.node, join).await?)
             }
         };
-        Ok(Response::new(v1::JoinNodeReply { issued, servers: admitted.server.addresses().await }))
+        Ok(Response::new(internal::JoinNodeReply { issued, servers: admitted.server.addresses().await }))
     }
 
     async fn renew_node(
         &self,
-        request: Request<v1::RenewNodeRequest>,
-    ) -> Result<Response<v1::RenewNodeReply>, Status> {
+        request: Request<internal::RenewNodeRequest>,
+    ) -> Result<Response<internal::RenewNodeReply>, Status> {
         let presented = presented_certificate(&request).cloned();
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let mut keys = admitted.server.credentials()?.live();
@@ -93,17 +94,16 @@ impl Join for Api {
             // Either way, the agent asks again.
             let _ = tokio::time::timeout(RENEWAL_WAIT, keys.changed()).await;
         }
-        Ok(Response::new(v1::RenewNodeReply { issued }))
+        Ok(Response::new(internal::RenewNodeReply { issued }))
     }
 
     async fn begin_leave(
         &self,
-        request: Request<v1::BeginLeaveRequest>,
-    ) -> Result<Response<v1::BeginLeaveReply>, Status> {
+        request: Request<internal::BeginLeaveRequest>,
+    ) -> Result<Response<internal::BeginLeaveReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let name = calling_node(&admitted)?;
-        let stop_after = request.stop_after_ms.or(request.force.then_some(0)).map(Millis);
-        let drain = DrainRequest { stop_after, force: request.force };
+        let drain = parse_drain(request.stop_after, request.force)?;
 
         // The node polls with this method, and most of its calls change nothing.
         let mut view = admitted.read(false).await?;
@@ -116,26 +116,29 @@ impl Join for Api {
 
         let state = &view.state;
         Ok(Response::new(match state.node_named(name) {
-            Some(node) => v1::BeginLeaveReply {
+            Some(node) => internal::BeginLeaveReply {
                 drained: state.is_drained(node),
                 attempts: state.index().attempts_on(node).count() as u64,
                 runs: state.runs_held_by(node).count() as u64,
             },
-            None => v1::BeginLeaveReply { drained: true, attempts: 0, runs: 0 },
+            None => internal::BeginLeaveReply { drained: true, attempts: 0, runs: 0 },
         }))
     }
 
-    async fn leave(&self, request: Request<v1::LeaveRequest>) -> Result<Response<v1::LeaveReply>, Status> {
+    async fn leave(
+        &self,
+        request: Request<internal::LeaveRequest>,
+    ) -> Result<Response<internal::LeaveReply>, Status> {
         let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
         let node = calling_node(&admitted)?.to_owned();
         admitted.write(None, Command::ChangeIdentity { node, change: IdentityChange::Leave }).await?;
-        Ok(Response::new(v1::LeaveReply {}))
+        Ok(Response::new(internal::LeaveReply {}))
     }
 
     async fn join_server(
         &self,
-        request: Request<v1::JoinServerRequest>,
-    ) -> Result<Response<v1::JoinServerReply>, Status> {
+        request: Request<internal::JoinServerRequest>,
+    ) -> Result<Response<internal::JoinServerReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         if !is_address(&request.address) {
             return Err(invalid("address", "must be a host:port that the other members can reach"));
@@ -163,8 +166,9 @@ impl Join for Api {
         let node = server.log.node();
         let members = node.status().borrow().membership.clone();
         let others = members.members().filter(|member| member.id != id);
-        let others = others.map(|member| v1::JoinedMember { id: member.id, address: member.address.clone() });
-        Ok(Response::new(v1::JoinServerReply {
+        let others =
+            others.map(|member| internal::JoinedMember { id: member.id, address: member.address.clone() });
+        Ok(Response::new(internal::JoinServerReply {
             issued: Some(issuer.issue(&Identity::Server(id), &[])?),
             cluster_id: node.identity().cluster.to_string(),
             id,
@@ -174,8 +178,8 @@ impl Join for Api {
 
     async fn server_keys(
         &self,
-        request: Request<v1::ServerKeysRequest>,
-    ) -> Result<Response<v1::ServerKeysReply>, Status> {
+        request: Request<internal::ServerKeysRequest>,
+    ) -> Result<Response<internal::ServerKeysReply>, Status> {
         let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
         let Some(Identity::Server(member)) = admitted.certificate() else {
             let message = "only a server with a certificate can fetch the cluster's private keys";
@@ -189,7 +193,7 @@ impl Join for Api {
         }
         admitted.audit(audit_event("", "send keys to server", &member.to_string(), [])).await?;
         let keyring = admitted.server.credentials()?.keyring().encode().into();
-        Ok(Response::new(v1::ServerKeysReply { keyring }))
+        Ok(Response::new(internal::ServerKeysReply { keyring }))
     }
 }
 
@@ -228,12 +232,12 @@ impl<'a> Issuer<'a> {
         Certificate::expiry_if_issued(self.now)
     }
 
-    fn issue(&self, identity: &Identity, claims: &[u8]) -> Result<v1::IssuedCertificate, Status> {
+    fn issue(&self, identity: &Identity, claims: &[u8]) -> Result<internal::IssuedCertificate, Status> {
         let request = CertificateRequest { identity, public_key: self.public_key, claims, issued: self.now };
         let signed = self.keyring.signer().and_then(|authority| authority.sign(&request).ok());
         let signed =
             signed.ok_or_else(|| error_status(ErrorCode::Internal, "cannot sign the certificate"))?;
-        Ok(v1::IssuedCertificate {
+        Ok(internal::IssuedCertificate {
             certificate: signed.into(),
             keyring: self.keyring.public().encode().into(),
         })
@@ -244,7 +248,7 @@ impl<'a> Issuer<'a> {
         name: String,
         serial: CertificateSerial,
         binding: Option<&NodeBinding>,
-    ) -> Result<v1::IssuedCertificate, Status> {
+    ) -> Result<internal::IssuedCertificate, Status> {
         let claims = CertificateClaims { serial, binding: binding.cloned() };
         self.issue(&Identity::Node(name), &stored::write(&claims, u32::MAX))
     }
@@ -310,7 +314,7 @@ async fn add_node(
     issuer: &Issuer<'_>,
     name: String,
     join: NodeJoin,
-) -> Result<v1::IssuedCertificate, Status> {
+) -> Result<internal::IssuedCertificate, Status> {
     let command = Command::ChangeIdentity { node: name.clone(), change: IdentityChange::Join(join) };
     // A name that is in use has the error code `JobBusy`. Deny the request instead, so that it is audited.
     let (_, reply) = admitted.write(None, command).await.map_err(|status| match from_status(&status) {
@@ -330,7 +334,7 @@ async fn renew(
     admitted: &Authorized<'_>,
     issuer: &Issuer<'_>,
     node: NodeCredential,
-) -> Result<v1::IssuedCertificate, Status> {
+) -> Result<internal::IssuedCertificate, Status> {
     let state = &admitted.read(false).await?.state;
     node.check(&admitted.server.log).map_err(|error| failed(&error.detail()))?;
     // Audit each certificate's renewal only once, so that a node cannot flood the audit log.

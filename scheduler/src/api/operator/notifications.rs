@@ -29,7 +29,7 @@ impl Notifications for Api {
     ) -> Result<Response<v1::ListNotificationsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
-        let newest = NotificationHandle(request.page_token.parse().unwrap_or(u64::MAX));
+        let newest = NotificationHandle(pagination::parse_token(&request.page_token)?.unwrap_or(u64::MAX));
         let notifications = view.state.tables().notifications().range(..=newest).rev();
         let (notifications, next_page_token) = pagination::paginate(
             notifications.filter(|(_, notification)| {

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use berth_calendar::ScheduleCache;
+use berth_proto::time;
 use berth_proto::v1::recovery_server::Recovery;
 use berth_proto::v1::{self, ErrorCode};
 use berth_raft::driver::{ChangeRequest, FENCE_AFTER, TransferError};
@@ -17,7 +18,7 @@ use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::promotion;
+use super::{duration_or_clear, promotion};
 use crate::api::{
     Api, ReplyStream, Subsystems, error_status, failed, invalid, parse_idempotency_key, require_leader,
 };
@@ -108,16 +109,15 @@ impl Recovery for Api {
         &self,
         request: Request<v1::SetFenceAfterRequest>,
     ) -> Result<Response<v1::SetFenceAfterReply>, Status> {
-        let (admitted, v1::SetFenceAfterRequest { fence_after_ms }) =
-            self.auth.admit(request, |_| Resource::Cluster)?;
-        let validate = |millis| {
-            let valid =
-                u32::try_from(millis).ok().filter(|_| FENCE_AFTER.contains(&Duration::from_millis(millis)));
-            valid.ok_or_else(|| invalid("fence_after_ms", "must be between 5 seconds and 1 day"))
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let fence_after = duration_or_clear(request.fence_after, "fence_after", request.clear)?;
+        let validate = |duration: Millis| match u32::try_from(duration.0) {
+            Ok(millis) if FENCE_AFTER.contains(&Duration::from_millis(duration.0)) => Ok(millis),
+            Ok(_) | Err(_) => Err(invalid("fence_after", "must be between 5 seconds and 1 day")),
         };
-        let millis = fence_after_ms.map(validate).transpose()?;
+        let millis = fence_after.map(validate).transpose()?;
         admitted.server.change_membership(ChangeRequest::SetFenceAfter { millis }).await?;
-        let value = fence_after_ms.map_or_else(|| "off".to_owned(), |millis| Millis(millis).to_string());
+        let value = fence_after.map_or_else(|| "off".to_owned(), |duration| duration.to_string());
         admitted.audit_completed(audit_event("", "set fence_after", &value, [])).await;
         Ok(Response::new(v1::SetFenceAfterReply {}))
     }
@@ -197,7 +197,7 @@ pub(super) fn resume_plan(
     tokens.sort();
     Some(v1::PlanResumeReply {
         waiting: true,
-        as_of_ms: restore.as_of.0,
+        as_of: Some(time::timestamp(restore.as_of.0)),
         reported_nodes: rows(reported, |(_, node)| node.name.clone()),
         disconnected_nodes: rows(state.unreported_nodes(), |node| node.name.clone()),
         tasks_running: forecast.running,
@@ -205,7 +205,13 @@ pub(super) fn resume_plan(
         pending_run_count: forecast.pending_runs.len() as u64,
         pending_runs: rows(forecast.pending_runs, |PendingRun { tenant, job, run, logical_date, tasks }| {
             let tasks = tasks.into_iter().take(TASKS_PER_ROW_MAX).collect();
-            v1::PendingRun { tenant, job, run: run.to_string(), logical_date_ms: logical_date.0, tasks }
+            v1::PendingRun {
+                tenant,
+                job,
+                run: run.to_string(),
+                logical_date: Some(time::timestamp(logical_date.0)),
+                tasks,
+            }
         }),
         diverged_jobs: rows(
             forecast.diverged_jobs,
@@ -223,11 +229,17 @@ pub(super) fn resume_plan(
         cancelled_runs: rows(forecast.cancelled, |run| run.to_string()),
         tokens: rows(tokens, |name| name),
         promotion: restore.promotion.map(|promotion| v1::PromotionView {
-            fence_after_ms: promotion.fence_after.map(|fence_after| fence_after.0),
-            fence_wait_ms: Millis::from(fence_wait).0,
+            fence_after: promotion.fence_after.map(|fence_after| time::duration(fence_after.0)),
+            fence_wait: Some(time::duration(Millis::from(fence_wait).0)),
             skipped_job_count: forecast.skipped.len() as u64,
             skipped: rows(forecast.skipped, |((tenant, job), SkippedTimes { first, last, count })| {
-                v1::SkippedTimes { tenant, job, first_ms: first.0, last_ms: last.0, count }
+                v1::SkippedTimes {
+                    tenant,
+                    job,
+                    first_at: Some(time::timestamp(first.0)),
+                    last_at: Some(time::timestamp(last.0)),
+                    count,
+                }
             }),
         }),
     })

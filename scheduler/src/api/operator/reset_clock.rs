@@ -1,6 +1,7 @@
 //! `Operator.ResetClock`: sets cluster time to the wall-clock time.
 
 use berth_proto::peer::GetTime;
+use berth_proto::time;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
 use berth_types::command::Command;
@@ -24,7 +25,12 @@ pub(super) async fn reset(admitted: &Authorized<'_>) -> Result<v1::ResetClockRep
     let to = clock::now().wall;
     // No idempotency key is needed, because a second reset changes nothing.
     let (index, _) = admitted.write(None, Command::ResetClock(to)).await?;
-    Ok(v1::ResetClockReply { index, from_ms: from.0, to_ms: to.0, held_jobs: held_jobs(&log.latest().state) })
+    Ok(v1::ResetClockReply {
+        index,
+        old_time: Some(time::timestamp(from.0)),
+        new_time: Some(time::timestamp(to.0)),
+        held_jobs: held_jobs(&log.latest().state),
+    })
 }
 
 /// Checks that a majority of the active members' wall clocks show the same time as this server's.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use berth_proto::time;
 use berth_proto::v1::{self, ErrorCode};
 use berth_raft::driver::ChangeRequest;
 use berth_raft::membership::MemberId;
@@ -19,7 +20,7 @@ pub(super) async fn list(server: &Subsystems) -> v1::StandbysReply {
         standbys,
         active: membership.active().collect(),
         switching_over: membership.is_switching_over(),
-        fence_after_ms: membership.fence_after().map(|duration| Millis::from(duration).0),
+        fence_after: membership.fence_after().map(|duration| time::duration(Millis::from(duration).0)),
     }
 }
 

@@ -8,7 +8,7 @@ use berth_types::encoding::level;
 use berth_types::model::Node;
 use tonic::{Request, Response, Status};
 
-use crate::api::{Api, error_status};
+use crate::api::{Api, error_status, pagination};
 use crate::auth::Resource;
 
 /// The reason why the feature level cannot be raised.
@@ -29,7 +29,7 @@ impl Upgrades for Api {
         &self,
         request: Request<v1::UpgradeStatusRequest>,
     ) -> Result<Response<v1::UpgradeStatusReply>, Status> {
-        let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(false).await?;
         let members = admitted.server.log.releases().await;
         let (possible_level, blocked_reason) = match common_level(&members) {
@@ -37,14 +37,18 @@ impl Upgrades for Api {
             Err(blocked_reason) => (0, blocked_reason.to_string()),
         };
         let tables = view.state.tables();
-        let nodes = tables.nodes().iter().filter(|(_, node)| node.owns_name());
-        let mut nodes: Vec<_> = nodes.map(|(_, node)| release_of(node)).collect();
-        nodes.sort_by(|one, other| one.name.cmp(&other.name));
+        let (nodes, next_page_token) = pagination::paginate(
+            view.state.index().nodes().range(request.page_token..),
+            pagination::size(request.page_size),
+            |(_, handle)| release_of(view.state.node(**handle)),
+            |(name, _)| (*name).clone(),
+        );
         let feature_level = tables.header.feature_level;
         Ok(Response::new(v1::UpgradeStatusReply {
             feature_level,
             members,
             nodes,
+            next_page_token,
             possible_level,
             blocked_reason,
         }))

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use berth_proto::v1;
+use berth_proto::convert::ProtoEnum;
+use berth_proto::{time, v1};
 use berth_state::State;
 use berth_state::lineage::{RepairPlan, Tally};
 use berth_types::command::{BackfillRequest, RepairRequest};
 use berth_types::id::{DatasetHandle, JobHandle};
-use berth_types::model::{Batch, BatchWork, DateState, RebuildState, Window};
+use berth_types::model::{Batch, BatchState, BatchWork, DateState, RebuildState, Window};
 use berth_types::time::Timestamp;
 use berth_types::time::window::ranges;
 
@@ -21,10 +22,10 @@ const BATCHES_SHOWN: usize = 5;
 pub(in crate::api) fn planned_backfill(request: &BackfillRequest) -> v1::BatchView {
     let dates: Vec<_> = request.logical_dates.iter().map(|date| (*date, DateState::Pending)).collect();
     v1::BatchView {
-        kind: "backfill".to_owned(),
+        kind: v1::BatchKind::Backfill.into(),
         tenant: request.tenant.clone(),
         job: request.job.clone(),
-        state: "planned".to_owned(),
+        state: v1::BatchState::Planned.into(),
         max_parallel: request.max_parallel,
         dates: dates.iter().copied().map(backfill_date).collect(),
         ..count_dates(&dates)
@@ -39,10 +40,10 @@ pub(in crate::api) fn planned_repair(
 ) -> v1::BatchView {
     let rebuilds: Vec<_> = plan.rebuilds(state, request.scope).collect();
     let view = v1::BatchView {
-        kind: "repair".to_owned(),
+        kind: v1::BatchKind::Repair.into(),
         tenant: request.windows.tenant.clone(),
         job: request.windows.job.clone(),
-        state: "planned".to_owned(),
+        state: v1::BatchState::Planned.into(),
         max_parallel: request.max_parallel,
         ..count_windows(state, plan.dataset, &plan.numbers, rebuilds.iter().copied())
     };
@@ -71,13 +72,13 @@ pub(in crate::api) fn batch_summary(state: &State, id: u64, batch: &Batch) -> v1
     };
     v1::BatchView {
         id,
-        kind: batch.work.as_str().to_owned(),
+        kind: batch_kind(batch).into(),
         tenant: state.tenant(batch.tenant).name.clone(),
         job: batch.job.clone(),
-        state: batch.state.as_str().to_owned(),
+        state: batch_state(batch.state).into(),
         by: batch.by.clone(),
-        created_ms: batch.created.0,
-        ended_ms: batch.ended.map(|at| at.0),
+        created_at: Some(time::timestamp(batch.created.0)),
+        ended_at: batch.ended.map(|at| time::timestamp(at.0)),
         max_parallel: batch.max_parallel,
         ..counts
     }
@@ -92,14 +93,7 @@ pub(in crate::api) fn latest_batches(state: &State, job: JobHandle) -> Vec<v1::B
 }
 
 fn backfill_date((date, state): (Timestamp, DateState)) -> v1::BackfillDate {
-    let state = match state {
-        DateState::Pending => "pending",
-        DateState::Running => "running",
-        DateState::Succeeded => "succeeded",
-        DateState::Skipped => "skipped",
-        DateState::Failed => "failed",
-    };
-    v1::BackfillDate { logical_date_ms: date.0, state: state.to_owned() }
+    v1::BackfillDate { logical_date: Some(time::timestamp(date.0)), state: state.to_proto() }
 }
 
 /// Returns a view that has only the range and the counts of a backfill.
@@ -142,6 +136,7 @@ fn with_jobs(
 ) -> v1::BatchView {
     let pending = rebuilds.iter().filter(|(_, rebuild)| !rebuild.is_finished());
     let pending: BTreeSet<Window> = pending.map(|(window, _)| *window).collect();
+    let mut estimated_ms = 0u64;
     for tally in Tally::of(state, rebuilds.iter().copied()) {
         let dataset = state.dataset(tally.dataset);
         let total = to_u32(tally.windows.len());
@@ -150,11 +145,10 @@ fn with_jobs(
             continue;
         }
         let left_stale = to_u32(tally.count(RebuildState::LeftStale));
-        let is_open = view.ended_ms.is_none();
+        let is_open = view.ended_at.is_none();
         let note = tally.note(state, Some(view.id).filter(|id| *id > 0), |window| pending.contains(&window));
         if is_open {
-            view.estimated_ms =
-                view.estimated_ms.saturating_add(tally.estimated_duration(state, view.max_parallel).0);
+            estimated_ms = estimated_ms.saturating_add(tally.estimated_duration(state, view.max_parallel).0);
         }
         view.jobs.push(v1::RepairedJob {
             tenant: state.tenant(dataset.tenant).name.clone(),
@@ -165,17 +159,36 @@ fn with_jobs(
             running: to_u32(tally.count(RebuildState::Running)),
             failed: to_u32(tally.count(RebuildState::Failed)),
             left_stale,
-            estimated_run_ms: dataset.cost.duration.0,
+            estimated_run: Some(time::duration(dataset.cost.duration.0)),
             core_ms: dataset.cost.core_ms.saturating_mul((total - left_stale).into()),
             note: note.filter(|_| is_open || left_stale > 0).unwrap_or_default(),
         });
     }
     let noted = view.jobs.iter().filter(|job| !job.note.is_empty());
     let notes: Vec<_> = noted.map(|job| format!("{}/{}: {}", job.tenant, job.job, job.note)).collect();
+    view.estimated = Some(time::duration(estimated_ms));
     view.note = notes.join("\n");
     view
 }
 
 fn to_u32(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+pub(in crate::api) fn batch_kind(batch: &Batch) -> v1::BatchKind {
+    match batch.work {
+        BatchWork::Backfill(_) => v1::BatchKind::Backfill,
+        BatchWork::Repair(_) => v1::BatchKind::Repair,
+    }
+}
+
+fn batch_state(state: BatchState) -> v1::BatchState {
+    match state {
+        BatchState::Running => v1::BatchState::Running,
+        BatchState::Waiting => v1::BatchState::Waiting,
+        BatchState::Paused => v1::BatchState::Paused,
+        BatchState::Failed => v1::BatchState::Failed,
+        BatchState::Succeeded => v1::BatchState::Succeeded,
+        BatchState::Cancelled => v1::BatchState::Cancelled,
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_proto::convert::tenant::policy_to_proto;
 use berth_proto::convert::{self, ProtoEnum, facts, notify};
-use berth_proto::v1;
+use berth_proto::{time, v1};
 use berth_state::State;
 use berth_state::shares::SharedResource;
 use berth_tls::Fingerprint;
@@ -36,14 +36,14 @@ pub(in crate::api) fn instances(state: &State, pool: &str) -> Vec<v1::InstanceVi
     let instances = state.pool_instances(pool).map(|(name, instance)| v1::InstanceView {
         name: name.clone(),
         state: instance.state.to_proto(),
-        since_ms: instance.since.0,
-        requested_ms: instance.requested.0,
-        registered_ms: instance.registered.map(|registered| registered.0),
+        since: Some(time::timestamp(instance.since.0)),
+        requested_at: Some(time::timestamp(instance.requested.0)),
+        registered_at: instance.registered.map(|registered| time::timestamp(registered.0)),
         reason: instance.reason.clone(),
         error: instance.error.clone(),
     });
     let mut instances: Vec<_> = instances.collect();
-    instances.sort_by_key(|instance| instance.requested_ms);
+    instances.sort_by_key(|instance| time::timestamp_ms(instance.requested_at));
     instances
 }
 
@@ -79,13 +79,13 @@ pub(in crate::api) fn node(state: &State, handle: NodeHandle) -> v1::NodeView {
     v1::NodeView {
         name: node.name.clone(),
         state: node_state.into(),
-        lost_ms,
+        lost_at: lost_ms.map(time::timestamp),
         drain: node.drain.as_ref().map(|drain| v1::DrainView {
             cordon: drain.cordon,
             awaits_runs: state.drain_awaits_runs(handle),
             by: drain.by.clone(),
-            since_ms: drain.since.0,
-            deadline_ms: drain.deadline.map(|deadline| deadline.0),
+            since: Some(time::timestamp(drain.since.0)),
+            deadline: drain.deadline.map(|deadline| time::timestamp(deadline.0)),
         }),
         epoch: node.epoch.0,
         // Nodes are visible to all tenants, so omit details about other tenants' volumes.
@@ -93,16 +93,16 @@ pub(in crate::api) fn node(state: &State, handle: NodeHandle) -> v1::NodeView {
         used: named_resources(state, state.index().used_on(handle)),
         attempts: state.index().attempts_on(handle).count() as u64,
         runs: state.runs_held_by(handle).count() as u64,
-        unhealthy: node
-            .unhealthy
-            .as_ref()
-            .map(|unhealthy| v1::UnhealthyView { text: unhealthy.text.clone(), since_ms: unhealthy.since.0 }),
+        unhealthy: node.unhealthy.as_ref().map(|unhealthy| v1::UnhealthyView {
+            text: unhealthy.text.clone(),
+            since: Some(time::timestamp(unhealthy.since.0)),
+        }),
         over_quota_tenants: node.facts.over_disk_quota.len() as u64,
         previous_host_attempts: before.map(|before| state.index().attempts_on(before).count() as u64).sum(),
         binding: state.binding(&node.name).map(convert::binding::to_proto),
         certificate: state.identity(&node.name).and_then(|identity| {
             identity.certificate.map(|certificate| v1::CertificateView {
-                expires_ms: certificate.expires.0,
+                expires_at: Some(time::timestamp(certificate.expires.0)),
                 revoked: identity.revoked,
                 ca_fingerprint: Fingerprint(certificate.authority).to_string(),
             })
@@ -116,8 +116,7 @@ pub(in crate::api) fn tenant(state: &State, handle: TenantHandle) -> v1::TenantV
     let jobs = || jobs_of(state, handle, "");
     v1::TenantView {
         name: tenant.name.clone(),
-        weight: tenant.weight,
-        weight_milli: tenant.weight_milli(),
+        weight: tenant.weight_milli() as f64 / 1000.0,
         limit: tenant.limit.iter().map(|(name, amount)| (name.clone(), *amount)).collect(),
         used: named_resources(state, state.index().used_by(handle)),
         placements: tenant.grants,
@@ -139,8 +138,12 @@ pub(in crate::api) fn tenant(state: &State, handle: TenantHandle) -> v1::TenantV
 pub(in crate::api) fn tenant_with_shares(state: &State, handle: TenantHandle) -> v1::TenantView {
     let shares = SharedResource::ALL.map(|resource| {
         let share = state.share(handle, resource);
-        let (resource, is_bytes) = (resource.as_str().to_owned(), resource.is_bytes());
-        v1::ShareView { resource, held: share.held, limit: share.limit(), is_bytes }
+        v1::ShareView {
+            resource: shared_resource(resource).into(),
+            held: share.held,
+            limit: share.limit(),
+            is_bytes: resource.is_bytes(),
+        }
     });
     v1::TenantView { shares: shares.into(), ..tenant(state, handle) }
 }
@@ -157,8 +160,8 @@ pub(in crate::api) fn tenant_usage(state: &State, handle: TenantHandle, sum: &Te
         guarantee: named_resources(state, &state.index().quotas.account(handle).tree.guarantee),
         used_hours: hours(&sum.used),
         borrowed_hours: hours(&sum.borrowed),
-        owed_ms: sum.owed_s * 1000,
-        longest_owed_ms: sum.longest_owed_s * 1000,
+        owed: Some(time::duration(sum.owed_s * 1000)),
+        longest_owed: Some(time::duration(sum.longest_owed_s * 1000)),
         preempted: sum.preempted,
     }
 }
@@ -180,10 +183,22 @@ pub(in crate::api) fn notification(
         tenant: notification.tenant.clone(),
         job: notification.job.clone(),
         run: notification.event.run().map(|run| run.to_string()).unwrap_or_default(),
-        created_ms: notification.created.0,
+        created_at: Some(time::timestamp(notification.created.0)),
         state: state.into(),
-        at_ms: at.0,
+        time: Some(time::timestamp(at.0)),
         attempts: notification.attempts,
         error: notification.error.clone(),
+    }
+}
+
+fn shared_resource(resource: SharedResource) -> v1::SharedResource {
+    match resource {
+        SharedResource::Memory => v1::SharedResource::StateMemory,
+        SharedResource::Classes => v1::SharedResource::RequestClasses,
+        SharedResource::Secrets => v1::SharedResource::Secrets,
+        SharedResource::Tokens => v1::SharedResource::Tokens,
+        SharedResource::Volumes => v1::SharedResource::Volumes,
+        SharedResource::Blobs => v1::SharedResource::BlobSpace,
+        SharedResource::Names => v1::SharedResource::ServiceNames,
     }
 }

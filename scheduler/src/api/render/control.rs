@@ -1,6 +1,7 @@
 //! Approvals and child runs.
 
-use berth_proto::v1;
+use berth_proto::convert::ProtoEnum;
+use berth_proto::{time, v1};
 use berth_state::State;
 use berth_types::id::{RunHandle, TaskHandle};
 use berth_types::job_spec::{Count, TaskSpec};
@@ -54,11 +55,11 @@ pub(super) fn approval(state: &State, task: TaskHandle) -> Option<v1::ApprovalVi
     let ControlSubject::Approval { message, decision } = &attempt.subject else { return None };
     let (spec, index) = spec_and_index(state, task);
     let status = match &attempt.ended {
-        None => "pending",
-        Some((EndReason::Rejected(_), _)) => "rejected",
-        Some((EndReason::Succeeded | EndReason::PostconditionFailed(_), _)) => "approved",
-        Some((EndReason::TimedOut | EndReason::Skipped(_), _)) => "timed_out",
-        Some(_) => "cancelled",
+        None => v1::ApprovalStatus::Pending,
+        Some((EndReason::Rejected(_), _)) => v1::ApprovalStatus::Rejected,
+        Some((EndReason::Succeeded | EndReason::PostconditionFailed(_), _)) => v1::ApprovalStatus::Approved,
+        Some((EndReason::TimedOut | EndReason::Skipped(_), _)) => v1::ApprovalStatus::TimedOut,
+        Some(_) => v1::ApprovalStatus::Cancelled,
     };
     let (by, comment) = decision.clone().map(|decision| (decision.by, decision.comment)).unwrap_or_default();
     Some(v1::ApprovalView {
@@ -66,11 +67,11 @@ pub(super) fn approval(state: &State, task: TaskHandle) -> Option<v1::ApprovalVi
         index,
         value: item_value(state, task),
         message: message.clone(),
-        role: spec.approval()?.role.to_string(),
-        status: status.to_owned(),
-        requested_ms: attempt.started.0,
-        expires_ms: attempt.expires.map(|at| at.0),
-        ended_ms: attempt.ended.as_ref().map(|(_, at)| at.0),
+        role: spec.approval()?.role.to_proto(),
+        status: status.into(),
+        requested_at: Some(time::timestamp(attempt.started.0)),
+        expires_at: attempt.expires.map(|at| time::timestamp(at.0)),
+        ended_at: attempt.ended.as_ref().map(|(_, at)| time::timestamp(at.0)),
         by,
         comment,
     })
@@ -83,7 +84,7 @@ pub(super) fn child_run(state: &State, task: TaskHandle) -> Option<v1::ChildRunV
     let summary = || state.tables().summaries().get(&id).map(|summary| super::summary(state, id, summary));
     let (job, status) = match state.run_with_id(id).map(|run| super::run(state, run)).or_else(summary) {
         Some(child) => (child.job, child.status),
-        None => (spec.child_job()?.name.clone(), "expired".to_owned()),
+        None => (spec.child_job()?.name.clone(), v1::RunStatus::Expired.into()),
     };
     Some(v1::ChildRunView {
         task: spec.name.clone(),
@@ -92,8 +93,8 @@ pub(super) fn child_run(state: &State, task: TaskHandle) -> Option<v1::ChildRunV
         job,
         run: id.to_string(),
         status,
-        started_ms: attempt.started.0,
-        ended_ms: attempt.ended.as_ref().map(|(_, at)| at.0),
+        started_at: Some(time::timestamp(attempt.started.0)),
+        ended_at: attempt.ended.as_ref().map(|(_, at)| time::timestamp(at.0)),
     })
 }
 

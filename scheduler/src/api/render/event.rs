@@ -1,3 +1,4 @@
+use berth_proto::time;
 use berth_proto::v1::{self, run_event};
 use berth_state::State;
 use berth_types::command::event::StateEvent;
@@ -58,7 +59,7 @@ pub(in crate::api) fn run_event(
         id: Some(v1::EventId { index: recorded.id.index, ordinal: recorded.id.ordinal }),
         kind: kind.into(),
         run: id.to_string(),
-        time_ms: recorded.time.0,
+        time: Some(time::timestamp(recorded.time.0)),
         now: Some(now),
     };
     Some((id, event))

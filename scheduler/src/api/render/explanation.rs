@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_planner::{explain, placement, scaling};
-use berth_proto::v1;
+use berth_proto::convert::ProtoEnum;
+use berth_proto::convert::reason::wait_to_proto;
+use berth_proto::{time, v1};
 use berth_state::State;
 use berth_state::quota::Quota;
 use berth_types::id::{AttemptHandle, RunHandle, StepHandle, TenantHandle};
@@ -99,7 +101,7 @@ fn waiting(
     let task = state.task_spec(step).name.clone();
     let short = v1::WaitingStep {
         task,
-        kind: reason.as_str().to_owned(),
+        kind: wait_to_proto(&reason).kind,
         text: reason.to_string(),
         ..Default::default()
     };
@@ -208,8 +210,9 @@ fn preemption(
     let step = state.step_of_attempt(attempt);
     let attempt = state.attempt(attempt);
     let node = node_name(state, attempt.node);
-    let cause = record.cause.description().to_owned();
-    let mut view = v1::PreemptionView { node, cause, at_ms: record.at.0, ..Default::default() };
+    let cause = record.cause.to_proto();
+    let mut view =
+        v1::PreemptionView { node, cause, time: Some(time::timestamp(record.at.0)), ..Default::default() };
     if let Some(tenant) = visible_name(state, scope, state.tenant_of_step(step)) {
         (view.tenant, view.run) = (tenant, state.run(step.run).id.to_string());
         (view.task, view.index) = (state.task_spec(step).name.clone(), state.task(attempt.task).index);
@@ -220,7 +223,7 @@ fn preemption(
     if let Some(ancestor) = guarantor(state, record, state.tenant_of_step(step))
         .and_then(|ancestor| visible_name(state, scope, ancestor))
     {
-        view.cause = format!("{} (guarantee of {ancestor})", view.cause);
+        view.guarantor = ancestor;
     }
     view
 }

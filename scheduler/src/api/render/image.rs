@@ -1,5 +1,6 @@
 //! Renders pinned images, and explains failures on a restricted engine.
 
+use berth_proto::convert::ProtoEnum;
 use berth_proto::v1;
 use berth_state::State;
 use berth_types::id::AttemptHandle;
@@ -34,14 +35,14 @@ pub(super) fn image(name: &str, pin: &ImagePin) -> v1::ImageView {
         digest: pin.digest.to_string(),
         previous_digest: pin.previous.map(|digest| digest.to_string()).unwrap_or_default(),
         warning: pin.warning.clone().unwrap_or_default(),
-        runtimes: pin.runtimes.iter().map(|runtime| runtime.as_str().to_owned()).collect(),
+        runtimes: pin.runtimes.iter().map(|runtime| runtime.to_proto()).collect(),
     }
 }
 
-/// Returns the digest and the runtime of an attempt. Both are empty if it has no image.
-pub(super) fn digest_and_runtime(state: &State, attempt: Option<AttemptHandle>) -> (String, String) {
+/// Returns the digest and the runtime of an attempt. Both are unset if it has no image.
+pub(super) fn digest_and_runtime(state: &State, attempt: Option<AttemptHandle>) -> (String, i32) {
     let image = attempt.and_then(|attempt| state.tables().attempt_images().get(&attempt));
-    image.map(|image| (image.digest.to_string(), image.runtime.as_str().to_owned())).unwrap_or_default()
+    image.map(|image| (image.digest.to_string(), image.runtime.to_proto())).unwrap_or_default()
 }
 
 /// Returns true if an attempt has failed in a way that the restrictions of its runtime can cause.

@@ -1,8 +1,9 @@
 use berth_calendar::{CompiledSchedule, SearchBudget};
 use berth_proto::convert::ProtoEnum;
 use berth_proto::convert::job_spec;
-use berth_proto::v1;
+use berth_proto::{time, v1};
 use berth_state::State;
+use berth_state::health::Health;
 use berth_types::id::{JobHandle, RunId};
 use berth_types::job_spec::UpstreamJobs;
 use berth_types::model::{OutcomeKind, RunState};
@@ -48,8 +49,8 @@ pub(in crate::api) fn job(
         concurrency_limit: spec.run_limit().map(|limit| limit.runs),
         has_default_limit: spec.concurrency_limit.is_none(),
         schedule_text: describe_triggers(state, handle),
-        next_fire_ms: job.next_fire().map(|next| next.0),
-        updated_ms: job.updated.0,
+        next_fire_at: job.next_fire().map(|next| time::timestamp(next.0)),
+        updated_at: Some(time::timestamp(job.updated.0)),
         source: job.source.as_ref().map(|source| v1::JobSource {
             repository: source.repository.clone(),
             path: source.path.clone(),
@@ -61,26 +62,26 @@ pub(in crate::api) fn job(
         runs: latest_runs(state, handle, runs),
         spec: with_spec.then(|| job_spec::to_proto(&state.spec_of(handle))),
         failing: job.failing.as_ref().map(|failing| v1::FailingView {
-            since_ms: failing.since.0,
+            since: Some(time::timestamp(failing.since.0)),
             runs: failing.runs.into(),
             first_run: failing.first.to_string(),
         }),
         health: job_health(state, handle, budget).map(|health| v1::JobHealthView {
-            status: health.as_str().to_owned(),
+            status: health_status(health).into(),
             text: health.describe(state),
         }),
         pause: job.pause.as_ref().map(|pause| v1::Pause {
             note: pause.note.clone(),
-            until_ms: pause.until.map(|until| until.0),
+            until: pause.until.map(|until| time::timestamp(until.0)),
             by: pause.by.clone(),
-            since_ms: pause.since.0,
+            since: Some(time::timestamp(pause.since.0)),
         }),
         ..Default::default()
     }
 }
 
 /// Returns a job's next scheduled times, or none if it is paused or stopped.
-pub(in crate::api) fn next_scheduled_times(state: &State, handle: JobHandle) -> Vec<u64> {
+pub(in crate::api) fn next_scheduled_times(state: &State, handle: JobHandle) -> Vec<time::Timestamp> {
     let job = state.job(handle);
     let (Some(cursor), Some(schedule)) = (job.cursor, &state.spec(job.spec).schedule) else {
         return Vec::new();
@@ -89,7 +90,10 @@ pub(in crate::api) fn next_scheduled_times(state: &State, handle: JobHandle) -> 
     let Ok(plan) = CompiledSchedule::new(&schedule.when, owner) else { return Vec::new() };
     let next = |after| plan.next_after(after).map(|next| next.at);
     let left = cursor.remaining.map_or(NEXT_SHOWN, |left| NEXT_SHOWN.min(left as usize));
-    std::iter::successors(next(cursor.last), |at| next(*at)).take(left).map(|at| at.0).collect()
+    std::iter::successors(next(cursor.last), |at| next(*at))
+        .take(left)
+        .map(|at| time::timestamp(at.0))
+        .collect()
 }
 
 fn latest_runs(state: &State, job: JobHandle, limit: usize) -> Vec<v1::RunView> {
@@ -114,12 +118,13 @@ pub(in crate::api) fn outcomes(state: &State, job: JobHandle, limit: usize) -> V
         .take(limit)
         .map(|((_, logical_date), outcome)| {
             let (run, skipped, run_state) = match outcome.kind {
-                OutcomeKind::Run(id) => (id.to_string(), "", state_of(state, id)),
-                OutcomeKind::Skipped(reason) => (String::new(), reason.as_str(), String::new()),
+                OutcomeKind::Run(id) => {
+                    (id.to_string(), i32::from(v1::SkipReason::Unspecified), state_of(state, id))
+                }
+                OutcomeKind::Skipped(reason) => (String::new(), reason.to_proto(), String::new()),
             };
-            let logical_date_ms = logical_date.0;
-            let skipped = skipped.to_owned();
-            v1::OutcomeView { logical_date_ms, run, skipped, count: outcome.count, state: run_state }
+            let logical_date = Some(time::timestamp(logical_date.0));
+            v1::OutcomeView { logical_date, run, skipped, count: outcome.count, state: run_state }
         })
         .collect()
 }
@@ -147,4 +152,12 @@ fn describe_triggers(state: &State, job: JobHandle) -> String {
     let inputs = (is_linked && spec.is_input_triggered()).then(|| "on input changes".to_owned());
     let all = [schedule, spec.after.as_ref().map(UpstreamJobs::to_string), events, inputs];
     all.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+fn health_status(health: Health) -> v1::JobHealth {
+    match health {
+        Health::Stalled(_) => v1::JobHealth::Stalled,
+        Health::Blocked(_) | Health::Disjoint => v1::JobHealth::Blocked,
+        Health::Ended(_) => v1::JobHealth::Ended,
+    }
 }

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use berth_proto::v1;
+use berth_proto::{time, v1};
 use berth_state::State;
 use berth_state::lineage::{ALL_WINDOWS, Graph, Vertex};
 use berth_types::id::DatasetHandle;
@@ -60,7 +60,11 @@ pub(super) fn window_ranges(
 fn window_range(state: &State, dataset: DatasetHandle, numbers: &Range<u32>) -> v1::WindowRange {
     let grid = state.grid(dataset);
     let interval = grid.range_of(numbers);
-    v1::WindowRange { from_ms: interval.start.0, until_ms: interval.end.0, window: grid.name(numbers) }
+    v1::WindowRange {
+        start_time: Some(time::timestamp(interval.start.0)),
+        end_time: Some(time::timestamp(interval.end.0)),
+        window: grid.name(numbers),
+    }
 }
 
 /// Renders a lineage graph, restricted to the dataset windows of the caller's tenants and their direct
@@ -106,22 +110,22 @@ fn window(state: &State, vertex: Vertex) -> v1::WindowView {
     let materialized = vertex.record(state);
     let dataset = state.dataset(window.dataset);
     let status = match materialized {
-        _ if vertex.is_replaced(state) => "replaced",
-        None => "missing",
-        Some(_) if state.is_stale(window) => "stale",
-        Some(_) => "fresh",
+        _ if vertex.is_replaced(state) => v1::WindowState::Replaced,
+        None => v1::WindowState::Missing,
+        Some(_) if state.is_stale(window) => v1::WindowState::Stale,
+        Some(_) => v1::WindowState::Fresh,
     };
     v1::WindowView {
         tenant: state.tenant(dataset.tenant).name.clone(),
         job: dataset.name.clone(),
         range: Some(window_range(state, window.dataset, &window.numbers())),
-        state: status.to_owned(),
+        state: status.into(),
         run: materialized
             .filter(|materialized| materialized.run != Materialization::ACCEPTED)
             .map(|materialized| materialized.run.to_string())
             .unwrap_or_default(),
         job_version: materialized.map_or(0, |materialized| materialized.job_version),
-        materialized_ms: materialized.map(|materialized| materialized.ended.0),
+        materialized_at: materialized.map(|materialized| time::timestamp(materialized.ended.0)),
         data_version: materialized
             .map(|materialized| materialized.data_version.to_string())
             .unwrap_or_default(),

@@ -1,10 +1,10 @@
 use berth_planner::explain;
 use berth_proto::convert::reason;
-use berth_proto::v1;
+use berth_proto::{time, v1};
 use berth_state::State;
 use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
 use berth_types::job_spec::{Count, UpstreamResult, scopes_of};
-use berth_types::model::{Outputs, RunCause, RunState, RunSummary, Step, StepState, TaskState};
+use berth_types::model::{Outputs, RootCause, RunCause, RunState, RunSummary, Step, StepState, TaskState};
 use berth_types::name::pluralize;
 use berth_types::reason::{EndReason, SkipReason};
 
@@ -44,15 +44,15 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         reason: end.map(reason::to_proto),
         failure: steps().find_map(|step| describe_failure(state, step)).unwrap_or_default(),
         cancelled_by,
-        cause: cause(run.cause).to_owned(),
-        root_cause: run.cause.root().as_str().to_owned(),
+        cause: cause(run.cause).into(),
+        root_cause: root_cause(run.cause.root()).into(),
         parent_run: run.cause.parent().map(|id| id.to_string()).unwrap_or_default(),
         timezone: run.timezone.as_deref().cloned().unwrap_or_default(),
-        logical_date_ms: run.logical_date.0,
-        created_ms: run.created.0,
-        started_ms: run.started.map(|at| at.0),
+        logical_date: Some(time::timestamp(run.logical_date.0)),
+        created_at: Some(time::timestamp(run.created.0)),
+        started_at: run.started.map(|at| time::timestamp(at.0)),
         started_by: run.started_by.as_deref().cloned().unwrap_or_default(),
-        ended_ms,
+        ended_at: ended_ms.map(time::timestamp),
         tasks: sizes.sum(),
         tasks_succeeded: sum(|step| step.succeeded),
         tasks_failed: sum(Step::own_failures),
@@ -70,7 +70,7 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         params: run.params.iter().flat_map(|params| (**params).clone()).collect(),
         retries: run.retries.as_ref().map(|retries| v1::RunRetries {
             count: retries.count,
-            at_ms: retries.at.0,
+            time: Some(time::timestamp(retries.at.0)),
             by: retries.by.clone(),
         }),
         ..Default::default()
@@ -168,13 +168,13 @@ pub(in crate::api) fn summary(state: &State, id: RunId, summary: &RunSummary) ->
         version: summary.version,
         state: v1::RunState::Ended.into(),
         reason: Some(reason::to_proto(&summary.reason)),
-        cause: cause(summary.cause).to_owned(),
-        root_cause: summary.cause.root().as_str().to_owned(),
+        cause: cause(summary.cause).into(),
+        root_cause: root_cause(summary.cause.root()).into(),
         parent_run: summary.cause.parent().map(|id| id.to_string()).unwrap_or_default(),
-        logical_date_ms: summary.logical_date.0,
-        created_ms: summary.created.0,
+        logical_date: Some(time::timestamp(summary.logical_date.0)),
+        created_at: Some(time::timestamp(summary.created.0)),
         started_by: summary.started_by.as_deref().cloned().unwrap_or_default(),
-        ended_ms: Some(summary.ended.0),
+        ended_at: Some(time::timestamp(summary.ended.0)),
         tasks: summary.tasks,
         tasks_succeeded: summary.succeeded,
         tasks_failed: if was_skipped { 0 } else { summary.failed },
@@ -186,7 +186,7 @@ pub(in crate::api) fn summary(state: &State, id: RunId, summary: &RunSummary) ->
 }
 
 fn with_status(run: v1::RunView) -> v1::RunView {
-    v1::RunView { status: berth_proto::labels::run_status(&run).to_owned(), ..run }
+    v1::RunView { status: berth_proto::labels::run_status(&run).into(), ..run }
 }
 
 /// Renders a step with its task counts and, if it is waiting, the reason.
@@ -196,9 +196,9 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
     v1::StepView {
         name: spec.name.clone(),
         state: step_state(step).into(),
-        ready_ms: step.times.ready().map(|at| at.0),
-        placed_ms: step.times.placed().map(|at| at.0),
-        ended_ms: step.times.ended().map(|at| at.0),
+        ready_at: step.times.ready().map(|at| time::timestamp(at.0)),
+        placed_at: step.times.placed().map(|at| time::timestamp(at.0)),
+        ended_at: step.times.ended().map(|at| time::timestamp(at.0)),
         size: known_size(step, &spec.count),
         ready: step.ready(),
         live: step.live,
@@ -218,7 +218,7 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
         mark: step.mark.as_ref().map(|mark| v1::TaskMark {
             by: mark.by.clone(),
             note: mark.note.clone(),
-            at_ms: mark.at.0,
+            time: Some(time::timestamp(mark.at.0)),
         }),
         note: last_note(state, step).filter(|_| step.is_ended()).unwrap_or_default().to_owned(),
         warning: warning(state, step),
@@ -356,11 +356,22 @@ pub(super) fn instance_name(job: &str, cause: RunCause) -> String {
     cause.instance_index().map(|index| format!("{job}-{index}")).unwrap_or_default()
 }
 
-fn cause(cause: RunCause) -> &'static str {
+fn cause(cause: RunCause) -> v1::RunCause {
     match cause {
-        RunCause::After(_) => "after",
-        RunCause::Parent { .. } => "parent",
-        _ => cause.root().as_str(),
+        RunCause::After(_) => v1::RunCause::After,
+        RunCause::Parent { .. } => v1::RunCause::Parent,
+        _ => root_cause(cause.root()),
+    }
+}
+
+fn root_cause(cause: RootCause) -> v1::RunCause {
+    match cause {
+        RootCause::Manual => v1::RunCause::Manual,
+        RootCause::Schedule => v1::RunCause::Schedule,
+        RootCause::Backfill => v1::RunCause::Backfill,
+        RootCause::Inputs => v1::RunCause::Inputs,
+        RootCause::Repair => v1::RunCause::Repair,
+        RootCause::TriggerEvents => v1::RunCause::Events,
     }
 }
 

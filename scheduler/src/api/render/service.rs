@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use berth_planner::explain;
-use berth_proto::convert::reason;
-use berth_proto::v1;
+use berth_proto::convert::{ProtoEnum, reason};
+use berth_proto::time;
+use berth_proto::v1::{self, ServiceOutcome};
 use berth_state::State;
 use berth_state::services::{CRASH_LOOP, Hold, InstanceStatus, Phase, ServiceStatus};
 use berth_types::assignment::Discovery;
@@ -63,7 +64,7 @@ impl<'a> ServiceSnapshot<'a> {
             self.task.service.iter().flat_map(|service| &service.ports).map(|port| v1::ServicePortView {
                 name: port.name.clone(),
                 port: port.port.into(),
-                protocol: port.protocol.as_str().to_owned(),
+                protocol: port.protocol.to_proto(),
                 publish: port.publish.map(u32::from),
                 publish_leader: leader
                     .and_then(|leader| leader.publish.get(&port.name).copied())
@@ -80,7 +81,7 @@ impl<'a> ServiceSnapshot<'a> {
             owner: self.spec.metadata.owner.clone(),
             labels: self.spec.metadata.labels.clone(),
             version: job.version,
-            status: self.status_name().to_owned(),
+            status: self.overall_status().into(),
             settled: self.status.settled,
             desired: self.status.desired,
             ready: self.status.ready,
@@ -95,13 +96,13 @@ impl<'a> ServiceSnapshot<'a> {
             ports: ports.collect(),
             leader: self.leader(),
             update: Some(v1::ServiceUpdateView {
-                state: rollout.state.as_str().to_owned(),
+                state: rollout.state.to_proto(),
                 version: rollout.version,
-                started_ms: rollout.started.0,
+                started_at: Some(time::timestamp(rollout.started.0)),
                 stable_version: self.record.stable.map(|stable| stable.version),
                 failure: self.update_failure(),
             }),
-            outcome: outcome.to_owned(),
+            outcome: outcome.into(),
             failure,
             ..Default::default()
         }
@@ -117,7 +118,7 @@ impl<'a> ServiceSnapshot<'a> {
             .rev()
             .filter_map(|(_, _, run)| finished_instance(state, *run));
         let mut history: Vec<_> = finished.collect();
-        history.sort_by_key(|instance| Reverse(instance.since_ms));
+        history.sort_by_key(|instance| Reverse(time::timestamp_ms(instance.since)));
         history.truncate(HISTORY_MAX);
         v1::ServiceView {
             instances: self
@@ -161,8 +162,8 @@ impl<'a> ServiceSnapshot<'a> {
         let holder = self.status.instances.iter().find(|instance| instance.leader);
         let instance = holder
             .map(|holder| instance_name(&self.state.job(self.job).name, self.state.run(holder.run).cause));
-        let since_ms = (elections > 0).then_some(since.0);
-        Some(v1::ServiceLeaderView { lock, instance: instance.unwrap_or_default(), since_ms, elections })
+        let since = (elections > 0).then(|| time::timestamp(since.0));
+        Some(v1::ServiceLeaderView { lock, instance: instance.unwrap_or_default(), since, elections })
     }
 
     /// Returns the leader's lock if instances are ready, but none holds it.
@@ -177,28 +178,39 @@ impl<'a> ServiceSnapshot<'a> {
     }
 
     pub(in crate::api) fn is_unhealthy(&self) -> bool {
-        matches!(self.status_name(), "failing" | "degraded" | "paused")
+        matches!(
+            self.overall_status(),
+            v1::ServiceStatus::Failing | v1::ServiceStatus::Degraded | v1::ServiceStatus::Paused
+        )
     }
 
-    fn status_name(&self) -> &'static str {
+    fn overall_status(&self) -> v1::ServiceStatus {
         if !self.state.job(self.job).enabled {
-            return if self.status.instances.is_empty() { "stopped" } else { "stopping" };
+            return if self.status.instances.is_empty() {
+                v1::ServiceStatus::Stopped
+            } else {
+                v1::ServiceStatus::Stopping
+            };
         }
         match self.record.rollout.state {
-            RolloutState::Paused => "paused",
-            _ if self.crash_loop().is_some() => "failing",
-            RolloutState::Rolling => "updating",
-            RolloutState::Reverting => "reverting",
-            _ if self.status.ready < self.status.desired || self.vacant_lock().is_some() => "degraded",
-            _ if self.status.desired > 0 && self.unready_leader().is_some() => "degraded",
-            RolloutState::Canary => "canary",
-            RolloutState::Done | RolloutState::Reverted if self.status.desired == 0 => "idle",
-            RolloutState::Done | RolloutState::Reverted => "healthy",
+            RolloutState::Paused => v1::ServiceStatus::Paused,
+            _ if self.crash_loop().is_some() => v1::ServiceStatus::Failing,
+            RolloutState::Rolling => v1::ServiceStatus::Updating,
+            RolloutState::Reverting => v1::ServiceStatus::Reverting,
+            _ if self.status.ready < self.status.desired || self.vacant_lock().is_some() => {
+                v1::ServiceStatus::Degraded
+            }
+            _ if self.status.desired > 0 && self.unready_leader().is_some() => v1::ServiceStatus::Degraded,
+            RolloutState::Canary => v1::ServiceStatus::Canary,
+            RolloutState::Done | RolloutState::Reverted if self.status.desired == 0 => {
+                v1::ServiceStatus::Idle
+            }
+            RolloutState::Done | RolloutState::Reverted => v1::ServiceStatus::Healthy,
         }
     }
 
     /// Returns the values of `outcome` and `failure`. An update that fails is pending until it has been reverted.
-    fn outcome(&self, awaited_version: Option<u64>) -> (&'static str, Option<v1::ServiceFailureView>) {
+    fn outcome(&self, awaited_version: Option<u64>) -> (ServiceOutcome, Option<v1::ServiceFailureView>) {
         let job = self.state.job(self.job);
         let rollout = &self.record.rollout;
         // An instance on a lost node may not finish for a long time.
@@ -211,26 +223,32 @@ impl<'a> ServiceSnapshot<'a> {
         let is_available = self.status.ready + self.status.absent >= self.status.desired
             && (self.status.ready > 0 || self.status.desired == 0);
         match (awaited_version, rollout.state) {
-            (Some(version), _) if version > job.version => return ("pending", None),
-            (Some(version), _) if version < rollout.version || !job.enabled => return ("superseded", None),
-            (Some(_), RolloutState::Paused) => return ("failed", self.update_failure()),
+            (Some(version), _) if version > job.version => return (ServiceOutcome::Pending, None),
+            (Some(version), _) if version < rollout.version || !job.enabled => {
+                return (ServiceOutcome::Superseded, None);
+            }
+            (Some(_), RolloutState::Paused) => return (ServiceOutcome::Failed, self.update_failure()),
             (Some(version), RolloutState::Reverting | RolloutState::Reverted)
                 if version == rollout.version =>
             {
                 let is_reverted = rollout.state == RolloutState::Reverted && !is_draining;
                 let has_finished = is_reverted || self.crash_loop().is_some();
-                return if has_finished { ("failed", self.update_failure()) } else { ("pending", None) };
+                return if has_finished {
+                    (ServiceOutcome::Failed, self.update_failure())
+                } else {
+                    (ServiceOutcome::Pending, None)
+                };
             }
             // Unrelated replacements, such as recycling, may keep the service from ever settling.
             (Some(_), RolloutState::Done | RolloutState::Canary) if is_available && !is_draining => {
-                return ("succeeded", None);
+                return (ServiceOutcome::Succeeded, None);
             }
             _ => {}
         }
         match self.crash_loop() {
-            Some(failure) => ("failed", Some(failure)),
-            None if self.status.at_rest => ("succeeded", None),
-            None => ("pending", None),
+            Some(failure) => (ServiceOutcome::Failed, Some(failure)),
+            None if self.status.at_rest => (ServiceOutcome::Succeeded, None),
+            None => (ServiceOutcome::Pending, None),
         }
     }
 
@@ -401,7 +419,7 @@ fn instance(state: &State, handle: RunHandle) -> v1::ServiceInstanceView {
         index: run.cause.instance_index().unwrap_or_default(),
         run: run.id.to_string(),
         version: run.version,
-        created_ms: run.created.0,
+        created_at: Some(time::timestamp(run.created.0)),
         node: attempts().next().map(|latest| node_name(state, latest.node)).unwrap_or_default(),
         attempt: attempts().find(|attempt| attempt.started.is_some()).map(|attempt| attempt.number),
         restarts: attempts().next().map_or(0, |latest| state.restarts(latest.task)),
@@ -433,8 +451,8 @@ fn unfinished_instance(state: &State, status: &InstanceStatus) -> v1::ServiceIns
         _ => status.due.map(|cause| cause.to_string()).unwrap_or_default(),
     };
     v1::ServiceInstanceView {
-        state: status.phase.as_str().to_owned(),
-        since_ms: status.since.0,
+        state: instance_state(status.phase).into(),
+        since: Some(time::timestamp(status.since.0)),
         outdated: status.outdated,
         leader: status.leader,
         message: shorten(message.unwrap_or_default()),
@@ -486,8 +504,8 @@ fn finished_instance(state: &State, run: RunHandle) -> Option<v1::ServiceInstanc
     let replaced =
         if let EndReason::Cancelled(cause) = reason { cause.to_string() } else { reason.to_string() };
     Some(v1::ServiceInstanceView {
-        state: "ended".to_owned(),
-        since_ms: at.0,
+        state: v1::ServiceInstanceState::Ended.into(),
+        since: Some(time::timestamp(at.0)),
         replaced,
         ..instance(state, run)
     })
@@ -542,5 +560,17 @@ fn describe_check(check: &HealthCheck) -> String {
         HealthCheck::Command(command) => shorten(command.join(" ")),
         HealthCheck::Notify { watchdog: None } => "sd_notify".to_owned(),
         HealthCheck::Notify { watchdog: Some(_) } => "sd_notify with a watchdog".to_owned(),
+    }
+}
+
+fn instance_state(phase: Phase) -> v1::ServiceInstanceState {
+    match phase {
+        Phase::Waiting => v1::ServiceInstanceState::Waiting,
+        Phase::Starting => v1::ServiceInstanceState::Starting,
+        Phase::Ready => v1::ServiceInstanceState::Ready,
+        Phase::Unready => v1::ServiceInstanceState::Unready,
+        Phase::Backoff => v1::ServiceInstanceState::Backoff,
+        Phase::Lost => v1::ServiceInstanceState::Lost,
+        Phase::Draining => v1::ServiceInstanceState::Draining,
     }
 }

@@ -1,6 +1,6 @@
 use berth_planner::explain::{self, Disconnection};
-use berth_proto::convert::{progress, reason};
-use berth_proto::v1;
+use berth_proto::convert::{ProtoEnum, progress, reason};
+use berth_proto::{time, v1};
 use berth_state::State;
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};
 use berth_types::job_spec::Count;
@@ -50,7 +50,7 @@ pub(in crate::api) fn task(
         reason: end.map(reason::to_proto),
         attempts: attempts(state, step, index),
         approval: control::approval(state, handle),
-        delay_ms: spec.delay().map(|delay| delay.0),
+        delay: spec.delay().map(|delay| time::duration(delay.0)),
         child_run: control::child_run(state, handle),
         outputs: outputs
             .into_iter()
@@ -91,8 +91,8 @@ pub(in crate::api) fn with_value(state: &State, step: StepHandle, task: v1::Task
 pub(in crate::api) fn disconnection(state: &State, disconnection: Disconnection) -> v1::Disconnection {
     v1::Disconnection {
         node: state.node(disconnection.node).name.clone(),
-        since_ms: disconnection.since.0,
-        reschedule_ms: disconnection.reschedule_at.map(|at| at.0),
+        since: Some(time::timestamp(disconnection.since.0)),
+        reschedule_at: disconnection.reschedule_at.map(|at| time::timestamp(at.0)),
     }
 }
 
@@ -116,7 +116,7 @@ fn attempts(state: &State, step: &Step, index: u32) -> Vec<v1::AttemptView> {
         view.progress = reported.map(|reported| progress::to_proto(reported));
         view.ports = ports.into_iter().flat_map(|ports| ports.iter()).map(port).collect();
         let preemption = next.and_then(|handle| state.tables().preemptions().get(&handle));
-        view.preemption = preemption.map(|record| record.cause.description().to_owned()).unwrap_or_default();
+        view.preemption = preemption.map(|record| record.cause.to_proto()).unwrap_or_default();
         (view.image_digest, view.runtime) = digest_and_runtime(state, next);
         views.push(view);
         next = attempt.previous.get();
@@ -138,9 +138,9 @@ fn first_attempt(state: &State, run: &Run, done: &DoneTask) -> v1::AttemptView {
         node: node_name(state, done.node),
         state: v1::AttemptState::Ended.into(),
         reason: Some(reason::to_proto(&EndReason::Succeeded)),
-        placed_ms: started.0,
-        started_ms: Some(started.0),
-        ended_ms: Some(ended.0),
+        placed_at: Some(time::timestamp(started.0)),
+        started_at: Some(time::timestamp(started.0)),
+        ended_at: Some(time::timestamp(ended.0)),
         memory_peak_bytes: Some(done.usage().memory_peak()).filter(|bytes| *bytes > 0),
         ..Default::default()
     }
@@ -166,11 +166,11 @@ fn attempt_view(state: &State, attempt: &Attempt, usage: Usage) -> v1::AttemptVi
         node: node_name(state, attempt.node),
         state: attempt_state.into(),
         reason: end.map(reason::to_proto),
-        placed_ms: attempt.placed.0,
-        started_ms: attempt.started.map(|started| started.0),
-        ended_ms,
+        placed_at: Some(time::timestamp(attempt.placed.0)),
+        started_at: attempt.started.map(|started| time::timestamp(started.0)),
+        ended_at: ended_ms.map(time::timestamp),
         memory_peak_bytes: Some(usage.memory_peak()).filter(|bytes| *bytes > 0),
-        cpu_ms: Some(usage.cpu_ms.into()).filter(|ms| *ms > 0),
+        cpu: (usage.cpu_ms > 0).then(|| time::duration(usage.cpu_ms.into())),
         ..Default::default()
     }
 }

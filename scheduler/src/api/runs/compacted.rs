@@ -85,7 +85,7 @@ impl CompactedRun {
             tasks.retain(|task| !task.array);
         }
 
-        let first: usize = request.page_token.parse().unwrap_or(0);
+        let first: usize = pagination::parse_token(&request.page_token)?.unwrap_or(0);
         Ok(pagination::paginate(
             first..tasks.len(),
             pagination::size(request.page_size),

@@ -5,15 +5,16 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use berth_proto::v1::{self, watch_runs_reply::Message};
+use berth_proto::v1::{self, ErrorCode, run_event, watch_runs_reply::Message};
 use berth_state::State;
 use berth_types::command::event::EventId;
 use berth_types::id::{JobHandle, RunHandle, RunId};
+use futures_util::StreamExt;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::list::find_run_by_prefix;
-use crate::api::{ReplyStream, can_see_job, render};
+use crate::api::{ReplyStream, can_see_job, error_status, render};
 use crate::auth::Scope;
 use crate::raft_log::views::{View, Views};
 
@@ -87,6 +88,35 @@ pub(in crate::api) fn stream(
     Box::pin(futures_util::stream::unfold(watch, |mut watch| async move {
         let message = watch.next().await?;
         Some((Ok(v1::WatchRunsReply { message: Some(message) }), watch))
+    }))
+}
+
+/// Ends the watch of one run when the run has ended. Every other end is an error, so that a client cannot mistake
+/// it for the end of the run.
+pub(in crate::api) fn until_ended(
+    replies: ReplyStream<v1::WatchRunsReply>,
+) -> ReplyStream<v1::WatchRunsReply> {
+    Box::pin(futures_util::stream::unfold(Some((replies, true)), |open| async move {
+        let (mut replies, awaits_snapshot) = open?;
+        let Some(Ok(reply)) = replies.next().await else {
+            let message = "the watch was interrupted; start it again";
+            return Some((Err(error_status(ErrorCode::NoLeader, message)), None));
+        };
+
+        let run = match &reply.message {
+            Some(Message::Snapshot(snapshot)) => snapshot.run.as_ref(),
+            Some(Message::Event(v1::RunEvent { now: Some(run_event::Now::RunView(run)), .. })) => Some(run),
+            Some(Message::Mark(_)) if awaits_snapshot => {
+                return Some((Err(error_status(ErrorCode::UnknownRun, "the run no longer exists")), None));
+            }
+            Some(Message::Event(_) | Message::Mark(_) | Message::Gap(_)) | None => None,
+        };
+        if run.is_some_and(|run| run.state() == v1::RunState::Ended) {
+            return Some((Ok(reply), None));
+        }
+
+        let awaits_snapshot = matches!(reply.message, Some(Message::Gap(_)));
+        Some((Ok(reply), Some((replies, awaits_snapshot))))
     }))
 }
 
@@ -296,5 +326,34 @@ mod tests {
             panic!("expected the end of the initial snapshot")
         };
         assert_eq!(mark.as_of.unwrap().index, 1);
+    }
+
+    /// Passes messages through [`until_ended`], and returns the error code of each item that comes out.
+    async fn errors_of(messages: &[&Message]) -> Vec<Option<tonic::Code>> {
+        let mut replies = Vec::new();
+        for &message in messages {
+            replies.push(Ok(v1::WatchRunsReply { message: Some(message.clone()) }));
+        }
+
+        let items = until_ended(futures_util::stream::iter(replies).boxed());
+        items.map(|item| item.err().map(|status| status.code())).collect().await
+    }
+
+    #[tokio::test]
+    async fn ends_without_an_error_only_if_the_run_has_ended() {
+        let run = |state: v1::RunState| v1::RunView { state: state.into(), ..Default::default() };
+        let as_of = EventId { index: 1, ordinal: 0 };
+        let active = snapshot(as_of, run(v1::RunState::Active));
+        let ended = snapshot(as_of, run(v1::RunState::Ended));
+        let now = Some(run_event::Now::RunView(run(v1::RunState::Ended)));
+        let end = Message::Event(v1::RunEvent { now, ..Default::default() });
+        let mark = Message::Mark(v1::Mark::default());
+        let gap = Message::Gap(v1::Gap::default());
+
+        assert_eq!(errors_of(&[&ended, &mark]).await, [None]);
+        assert_eq!(errors_of(&[&active, &mark, &end, &mark]).await, [None; 3]);
+        assert_eq!(errors_of(&[&active, &gap, &ended, &mark]).await, [None; 3]);
+        assert_eq!(errors_of(&[&active, &mark]).await, [None, None, Some(tonic::Code::Unavailable)]);
+        assert_eq!(errors_of(&[&active, &gap, &mark]).await, [None, None, Some(tonic::Code::NotFound)]);
     }
 }

@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use berth_proto::codec::Charge;
 use berth_proto::convert::status::{detail, to_status};
+use berth_proto::time;
 use berth_proto::v1::{ErrorCode, ErrorDetail};
 use berth_state::State;
 use berth_types::id::TenantHandle;
@@ -214,7 +215,7 @@ impl Account {
                 slot.describe()
             );
             to_status(&ErrorDetail {
-                retry_after_ms: Some(RETRY_AFTER_MS),
+                retry_after: Some(time::duration(RETRY_AFTER_MS)),
                 ..detail(ErrorCode::Overloaded, message)
             })
         };
@@ -263,7 +264,7 @@ pub(super) mod tests {
         let tenants = vec![TenantInTree::new("evil"), child("a"), child("b"), TenantInTree::new("good")];
         let mut state = State::new();
         let accounts = Accounts::new();
-        simulate(&mut state, Command::ApplyTenants { tenants, force: false }, Timestamp(1));
+        simulate(&mut state, Command::replace_tenants(tenants, false), Timestamp(1));
         ["evil", "a", "b", "good", ""].map(|name| {
             let caller = match name {
                 "" => Caller::new("root".into(), Scope::Everything, Role::Operator),

@@ -7,12 +7,13 @@ use berth_proto::agent::inspection_frame::Message as NodeMessage;
 use berth_proto::agent::inspection_open::Purpose;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
+use berth_types::id::{JobHandle, RunHandle};
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::error_to_status;
 use crate::api::authorize::Authorized;
-use crate::api::{can_see_job, error_status};
+use crate::api::{can_see_job, error_status, pagination};
 use crate::auth::Scope;
 use crate::auth::vault::Mask;
 
@@ -20,16 +21,37 @@ use crate::auth::vault::Mask;
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Lists the instances in the scope. One that is not running stays listed, so that Prometheus reports it as down.
-pub(super) fn targets(state: &State, scope: &Scope) -> Vec<v1::ScrapeTarget> {
-    let instances = state.tables().service_instances().iter().map(|(key, _)| *key);
-    let visible = instances.filter(|((job, _), _)| can_see_job(scope, state, *job));
-    let targets = visible.map(|((job, index), run)| v1::ScrapeTarget {
-        tenant: state.tenant(state.job(job).tenant).name.clone(),
-        service: state.job(job).name.clone(),
-        index,
-        run: state.run(run).id.to_string(),
-    });
-    targets.collect()
+pub(super) fn targets(
+    state: &State,
+    scope: &Scope,
+    request: &v1::ListScrapeTargetsRequest,
+) -> Result<v1::ListScrapeTargetsReply, Status> {
+    let first = parse_page_token(&request.page_token).ok_or_else(pagination::invalid_token)?;
+    let instances = state.tables().service_instances().range(first..).map(|(key, _)| *key);
+
+    let (targets, next_page_token) = pagination::paginate(
+        instances.filter(|((job, _), _)| can_see_job(scope, state, *job)),
+        pagination::size(request.page_size),
+        |&((job, index), run)| v1::ScrapeTarget {
+            tenant: state.tenant(state.job(job).tenant).name.clone(),
+            service: state.job(job).name.clone(),
+            index,
+            run: state.run(run).id.to_string(),
+        },
+        |((job, index), run)| format!("{}/{index}/{}", job.0, run.0),
+    );
+    Ok(v1::ListScrapeTargetsReply { targets, next_page_token })
+}
+
+/// Parses the key of a page's first instance.
+fn parse_page_token(token: &str) -> Option<((JobHandle, u32), RunHandle)> {
+    if token.is_empty() {
+        return Some(((JobHandle(0), 0), RunHandle(0)));
+    }
+
+    let (job, rest) = token.split_once('/')?;
+    let (index, run) = rest.split_once('/')?;
+    Some(((JobHandle(job.parse().ok()?), index.parse().ok()?), RunHandle(run.parse().ok()?)))
 }
 
 /// Returns an instance's metrics, with its secrets masked because viewers may read them.

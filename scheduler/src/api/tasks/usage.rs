@@ -7,7 +7,7 @@ use std::time::Duration;
 use berth_proto::agent::inspection_frame::Message as NodeMessage;
 use berth_proto::agent::inspection_open::Purpose;
 use berth_proto::agent::{Measure, Measurement};
-use berth_proto::v1;
+use berth_proto::{time, v1};
 use berth_state::State;
 use berth_types::id::{AttemptHandle, NodeHandle};
 use berth_types::job_spec::Count;
@@ -19,12 +19,12 @@ use tonic::Status;
 
 use super::broker::ExecBroker;
 use crate::api::agents::masking::Masks;
-use crate::api::can_see_job;
 use crate::api::runs::list::{FoundRun, find_run_by_prefix};
+use crate::api::{can_see_job, pagination};
 use crate::auth::Scope;
 use crate::auth::vault::Vault;
 
-/// Maximum number of tasks per response.
+/// The default and maximum page size.
 const TASKS_MAX: usize = 5_000;
 /// How long to wait for a node to report its tasks' resource usage. The wait is limited because the node's
 /// container engine may be unresponsive.
@@ -38,7 +38,7 @@ pub(super) async fn collect(
     broker: &ExecBroker,
     vault: Option<Arc<Vault>>,
 ) -> Result<v1::UsageReply, Status> {
-    let (mut tasks, truncated) = running(state, request, scope)?;
+    let (mut tasks, next_page_token) = running(state, request, scope)?;
     let mut by_node: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     for (attempt, task) in tasks.iter().filter(|_| !request.unmeasured) {
         by_node.entry(task.node.clone()).or_default().push(attempt.0);
@@ -63,11 +63,16 @@ pub(super) async fn collect(
         }
     }
     // Omit tasks that have not started, unless they report progress while being prepared.
-    tasks.retain(|_, task| task.started_ms > 0 || task.progress.is_some());
+    tasks.retain(|_, task| task.started_at.is_some() || task.progress.is_some());
     if let Some(vault) = vault.filter(|_| tasks.values().any(|task| task.progress.is_some())) {
         mask_progress(state, &vault, &mut tasks);
     }
-    Ok(v1::UsageReply { tasks: tasks.into_values().collect(), disconnected_nodes, truncated })
+    Ok(v1::UsageReply {
+        tasks: tasks.into_values().collect(),
+        disconnected_nodes,
+        truncated: !next_page_token.is_empty(),
+        next_page_token,
+    })
 }
 
 /// Masks the secrets of each task's run. Its node knows only those of the task itself.
@@ -80,21 +85,25 @@ fn mask_progress(state: &State, vault: &Vault, tasks: &mut BTreeMap<AttemptHandl
     }
 }
 
-/// Returns the matching running tasks in the scope, and whether the list was truncated.
+/// Returns a page of the matching running tasks in the scope, and the next page token.
 fn running(
     state: &State,
     request: &v1::UsageRequest,
     scope: &Scope,
-) -> Result<(BTreeMap<AttemptHandle, v1::TaskUsage>, bool), Status> {
+) -> Result<(BTreeMap<AttemptHandle, v1::TaskUsage>, String), Status> {
     let only = if request.run.is_empty() {
         None
     } else {
         match find_run_by_prefix(state, &request.run, scope)? {
             FoundRun::Detailed(run) => Some(run),
-            FoundRun::Summary(_) => return Ok((BTreeMap::new(), false)),
+            FoundRun::Summary(_) => return Ok((BTreeMap::new(), String::new())),
         }
     };
-    let seen = state.index().live_attempts().filter_map(|handle| {
+    let first = AttemptHandle(pagination::parse_token(&request.page_token)?.unwrap_or(0));
+    let mut live: Vec<_> = state.index().live_attempts().filter(|handle| *handle >= first).collect();
+    live.sort_unstable();
+
+    let mut seen = live.into_iter().filter_map(|handle| {
         let attempt = state.attempt(handle);
         let step = state.step(state.step_of(attempt.task)?);
         let record = state.run(step.run);
@@ -107,10 +116,10 @@ fn running(
             (handle, v1::TaskUsage { value: state.task_value(step, task.index).unwrap_or_default(), ..task })
         })
     });
-    let mut tasks: Vec<_> = seen.take(TASKS_MAX + 1).collect();
-    let truncated = tasks.len() > TASKS_MAX;
-    tasks.truncate(TASKS_MAX);
-    Ok((tasks.into_iter().collect(), truncated))
+    let size = if request.page_size == 0 { TASKS_MAX } else { TASKS_MAX.min(request.page_size as usize) };
+    let tasks = seen.by_ref().take(size).collect();
+    let next_page_token = seen.next().map(|(handle, _)| handle.0.to_string()).unwrap_or_default();
+    Ok((tasks, next_page_token))
 }
 
 fn task(state: &State, attempt: &Attempt, node: NodeHandle) -> Option<v1::TaskUsage> {
@@ -127,7 +136,7 @@ fn task(state: &State, attempt: &Attempt, node: NodeHandle) -> Option<v1::TaskUs
         value: String::new(),
         array: spec.count != Count::Single,
         node: state.node(node).name.clone(),
-        started_ms: attempt.started.map_or(0, |at| at.0),
+        started_at: attempt.started.map(|at| time::timestamp(at.0)),
         usage: None,
         progress: None,
         cpu_milli: spec.resources.get(CPU).copied().unwrap_or(0),

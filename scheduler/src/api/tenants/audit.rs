@@ -1,11 +1,11 @@
 //! The `Audit` service.
 
-use berth_proto::v1;
 use berth_proto::v1::audit_server::Audit;
+use berth_proto::{time, v1};
 use berth_types::model::AuditRecord;
 use tonic::{Request, Response, Status};
 
-use crate::api::{Api, invalid, pagination};
+use crate::api::{Api, pagination};
 use crate::auth::Resource;
 
 #[tonic::async_trait]
@@ -15,16 +15,12 @@ impl Audit for Api {
         request: Request<v1::ListAuditEventsRequest>,
     ) -> Result<Response<v1::ListAuditEventsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
-        let last = match request.page_token.as_str() {
-            "" => u64::MAX,
-            token => token
-                .parse()
-                .map_err(|_| invalid("page_token", "must be the token returned with the previous page"))?,
-        };
+        let last = pagination::parse_token(&request.page_token)?.unwrap_or(u64::MAX);
+        let since_ms = time::timestamp_ms(request.since);
         let view = admitted.read(request.stale_ok).await?;
         let tables = view.state.tables();
         let is_visible = |record: &AuditRecord| {
-            record.at.0 >= request.since_ms && admitted.scope().includes(&record.audit_event.tenant)
+            record.at.0 >= since_ms && admitted.scope().includes(&record.audit_event.tenant)
         };
         let size = pagination::size(request.page_size);
         // Take one page of the newest events from each audit log, which is enough to build the
@@ -60,7 +56,7 @@ fn view_of(index: u64, record: &AuditRecord) -> v1::AuditEventView {
     let AuditRecord { at, by, from, audit_event, .. } = record.clone();
     v1::AuditEventView {
         index,
-        at_ms: at.0,
+        time: Some(time::timestamp(at.0)),
         by,
         from,
         tenant: audit_event.tenant,

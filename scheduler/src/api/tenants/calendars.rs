@@ -1,5 +1,6 @@
 //! The `Calendars` service: a tenant's business calendars.
 
+use berth_proto::convert::calendar;
 use berth_proto::v1;
 use berth_proto::v1::calendars_server::Calendars;
 use berth_types::command::Command;
@@ -8,7 +9,7 @@ use berth_types::time::business::BusinessCalendar;
 use tonic::{Request, Response, Status};
 
 use crate::api::lineage::rejection_status;
-use crate::api::{Api, error_status, find_tenant, pagination, parse_idempotency_key};
+use crate::api::{Api, find_tenant, malformed, pagination, parse_idempotency_key};
 use crate::auth::Resource;
 
 #[tonic::async_trait]
@@ -17,10 +18,9 @@ impl Calendars for Api {
         &self,
         request: Request<v1::SetCalendarRequest>,
     ) -> Result<Response<v1::SetCalendarReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
-        let calendar = BusinessCalendar::parse(&request.weekdays, &request.holidays)
-            .map_err(|error| error_status(v1::ErrorCode::Invalid, error.to_string()))?;
-        let command = Command::SetCalendar { tenant: request.tenant, name: request.name, calendar };
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
+        let (calendar, mask) = calendar::from_proto(&request).map_err(malformed)?;
+        let command = Command::SetCalendar { tenant: request.tenant, name: request.name, calendar, mask };
         let (index, _) = admitted.write(parse_idempotency_key(&request.idempotency_key)?, command).await?;
         Ok(Response::new(v1::SetCalendarReply { index }))
     }
@@ -29,7 +29,7 @@ impl Calendars for Api {
         &self,
         request: Request<v1::GetCalendarRequest>,
     ) -> Result<Response<v1::GetCalendarReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let v1::GetCalendarRequest { tenant, name, stale_ok } = request;
         let view = admitted.read(stale_ok).await?;
         let Some(calendar) = view.state.calendar(find_tenant(&view.state, &tenant)?, &name) else {
@@ -73,7 +73,7 @@ impl Calendars for Api {
         &self,
         request: Request<v1::DeleteCalendarRequest>,
     ) -> Result<Response<v1::DeleteCalendarReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let command = Command::DeleteCalendar { tenant: request.tenant, name: request.name };
         let (index, _) = admitted.write(parse_idempotency_key(&request.idempotency_key)?, command).await?;
         Ok(Response::new(v1::DeleteCalendarReply { index }))
@@ -84,7 +84,11 @@ fn render(tenant: &str, name: &str, calendar: &BusinessCalendar) -> v1::Calendar
     v1::CalendarView {
         tenant: tenant.to_owned(),
         name: name.to_owned(),
-        weekdays: calendar.weekdays().map(str::to_owned).collect(),
+        weekdays: calendar
+            .weekdays()
+            .filter_map(|day| day.parse::<v1::Weekday>().ok())
+            .map(i32::from)
+            .collect(),
         holidays: calendar.holidays().collect(),
     }
 }

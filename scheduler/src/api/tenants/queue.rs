@@ -1,11 +1,11 @@
 //! Lists the queues of tenants, in the order that placement uses.
 
-use berth_proto::v1;
+use berth_proto::{time, v1};
 use berth_state::{QueueKey, State};
 use berth_types::id::StepHandle;
 use tonic::Status;
 
-use crate::api::{invalid, pagination, render};
+use crate::api::{pagination, render};
 use crate::auth::Scope;
 
 /// Returns one page of queue entries and the token for the next page.
@@ -14,8 +14,7 @@ pub(in crate::api) fn list(
     scope: &Scope,
     request: &v1::ListQueueRequest,
 ) -> Result<(Vec<v1::QueuedStep>, String), Status> {
-    let (first, position) = from_token(&request.page_token)
-        .ok_or_else(|| invalid("page_token", "must be the token returned with the previous page"))?;
+    let (first, position) = from_token(&request.page_token).ok_or_else(pagination::invalid_token)?;
     let tenants =
         state.index().tenants().iter().filter(|(name, _)| scope.includes(name) && name.as_str() >= first);
     let keys = tenants.flat_map(|(name, &tenant)| {
@@ -53,7 +52,7 @@ fn queued(state: &State, key: &QueueKey) -> v1::QueuedStep {
         task: step.name,
         ready: step.ready,
         priority: state.spec(run.spec).priority.into(),
-        created_ms: run.created.0,
+        created_at: Some(time::timestamp(run.created.0)),
         wait: step.wait,
     }
 }

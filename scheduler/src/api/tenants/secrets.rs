@@ -1,5 +1,6 @@
 //! The `Secrets` service.
 
+use berth_proto::time;
 use berth_proto::v1::secrets_server::Secrets;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
@@ -13,7 +14,7 @@ use tonic::{Request, Response, Status};
 use crate::api::authorize::Authorized;
 use crate::api::jobs::list::jobs_of;
 use crate::api::lineage::facts;
-use crate::api::{Api, error_status, invalid, parse_idempotency_key};
+use crate::api::{Api, error_status, invalid, pagination, parse_idempotency_key};
 use crate::auth::{Action, Resource};
 use crate::notifier::check_tenant_channel;
 
@@ -89,7 +90,7 @@ impl Secrets for Api {
         &self,
         request: Request<v1::SetSecretRequest>,
     ) -> Result<Response<v1::SetSecretReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         store_secret(&admitted, request).await
     }
 
@@ -97,7 +98,7 @@ impl Secrets for Api {
         &self,
         request: Request<v1::SetConnectionRequest>,
     ) -> Result<Response<v1::SetSecretReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let v1::SetConnectionRequest { tenant, name, settings, secret, client_key, idempotency_key } =
             request;
         if !NameKind::Object.is_valid(&name) {
@@ -130,36 +131,35 @@ impl Secrets for Api {
     ) -> Result<Response<v1::ListSecretsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
-        let secrets = view
-            .state
-            .tables()
-            .secrets()
-            .iter()
-            .map(|((tenant, name), secret)| (&view.state.tenant(*tenant).name, name, secret));
+        let secrets = view.state.tables().secrets().iter().map(|((tenant, name), secret)| {
+            (view.state.tenant(*tenant).name.as_str(), name.as_str(), secret)
+        });
         let settings = |tenant: &str, name: &str, secret: &Secret| {
             let vault = admitted.server.vault.as_ref().filter(|_| name.starts_with(CONNECTION_PREFIX));
             vault.map(|vault| vault.settings(tenant, name, &secret.ciphertext)).unwrap_or_default()
         };
-        let mut secrets: Vec<v1::SecretView> = secrets
-            .filter(|(tenant, ..)| admitted.scope().includes(tenant))
-            .map(|(tenant, name, secret)| v1::SecretView {
-                tenant: tenant.clone(),
-                name: name.clone(),
+
+        let (secrets, next_page_token) = pagination::by_tenant_and_name(
+            secrets.filter(|(tenant, ..)| admitted.scope().includes(tenant)),
+            pagination::size(request.page_size),
+            &request.page_token,
+            |tenant, name, secret| v1::SecretView {
+                tenant: tenant.to_owned(),
+                name: name.to_owned(),
                 version: secret.version,
-                changed_ms: secret.changed.0,
+                changed_at: Some(time::timestamp(secret.changed.0)),
                 by: secret.by.clone(),
                 settings: settings(tenant, name, secret),
-            })
-            .collect();
-        secrets.sort_by(|one, other| (&one.tenant, &one.name).cmp(&(&other.tenant, &other.name)));
-        Ok(Response::new(v1::ListSecretsReply { secrets, as_of_index: view.applied.index }))
+            },
+        )?;
+        Ok(Response::new(v1::ListSecretsReply { secrets, next_page_token, as_of_index: view.applied.index }))
     }
 
     async fn delete(
         &self,
         request: Request<v1::DeleteSecretRequest>,
     ) -> Result<Response<v1::DeleteSecretReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let users = users(&admitted.read(false).await?.state, &request.tenant, &request.name);
         if !users.is_empty() && !request.force {
             let message = format!(

@@ -11,7 +11,7 @@ use berth_types::id::TenantHandle;
 use tonic::{Request, Response, Status};
 
 use crate::api::jobs::list::jobs_of;
-use crate::api::{Api, error_status, invalid, pagination, parse_idempotency_key};
+use crate::api::{Api, error_status, pagination, parse_idempotency_key};
 use crate::auth::Resource;
 
 /// Maximum number of jobs listed as using a semaphore.
@@ -25,9 +25,8 @@ impl Semaphores for Api {
         &self,
         request: Request<v1::SetSemaphoreRequest>,
     ) -> Result<Response<v1::SetSemaphoreReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let v1::SetSemaphoreRequest { tenant, name, permits, description, idempotency_key } = request;
-        let permits = permits.ok_or_else(|| invalid("permits", "is required"))?;
         let command = Command::SetSemaphore { tenant, name, permits, description };
         let (index, _) = admitted.write(parse_idempotency_key(&idempotency_key)?, command).await?;
         Ok(Response::new(v1::SetSemaphoreReply { index }))
@@ -89,7 +88,7 @@ impl Semaphores for Api {
         &self,
         request: Request<v1::DeleteSemaphoreRequest>,
     ) -> Result<Response<v1::DeleteSemaphoreReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.tenant)?;
         let v1::DeleteSemaphoreRequest { tenant, name, idempotency_key } = request;
         let users = users(&admitted.read(false).await?.state, &tenant, &name).join(", ");
         if !users.is_empty() {

@@ -1,16 +1,17 @@
 //! The `Sso` service.
 
 use berth_proto::convert::token::parse_hash;
-use berth_proto::v1::sso_server::Sso;
-use berth_proto::v1::{self, ErrorCode};
+use berth_proto::internal;
+use berth_proto::internal::sso_server::Sso;
+use berth_proto::time;
+use berth_proto::v1::ErrorCode;
 use berth_types::command::{Command, TokenSpec};
 use berth_types::id::{RequestId, TokenHash};
 use berth_types::model::JoinTerms;
-use ring::digest::{SHA256, digest};
 use tonic::{Request, Response, Status};
 
 use super::tokens::ca_fingerprint;
-use crate::api::{Api, error_status, malformed};
+use crate::api::{Api, error_status, hash_to_key, malformed};
 use crate::auth::sso::{Challenge, Error, Proof, SignIn};
 use crate::auth::{ConnectionSecurity, Source};
 
@@ -18,21 +19,21 @@ use crate::auth::{ConnectionSecurity, Source};
 impl Sso for Api {
     async fn begin(
         &self,
-        request: Request<v1::BeginSsoRequest>,
-    ) -> Result<Response<v1::BeginSsoReply>, Status> {
+        request: Request<internal::BeginSsoRequest>,
+    ) -> Result<Response<internal::BeginSsoReply>, Status> {
         let from = private_source(&request)?;
         let begun = self.auth.sso()?.begin(&from, request.into_inner().redirect_uri).await;
         let Challenge { url, state, verifier } = begun.map_err(to_status)?;
-        Ok(Response::new(v1::BeginSsoReply { url, state, verifier }))
+        Ok(Response::new(internal::BeginSsoReply { url, state, verifier }))
     }
 
     async fn finish(
         &self,
-        request: Request<v1::FinishSsoRequest>,
-    ) -> Result<Response<v1::FinishSsoReply>, Status> {
+        request: Request<internal::FinishSsoRequest>,
+    ) -> Result<Response<internal::FinishSsoReply>, Status> {
         let from = private_source(&request)?;
         let sso = self.auth.sso()?;
-        let v1::FinishSsoRequest { redirect_uri, code, verifier, tenant, hash } = request.into_inner();
+        let internal::FinishSsoRequest { redirect_uri, code, verifier, tenant, hash } = request.into_inner();
         let hash = parse_hash(&hash).map_err(malformed)?;
         let sign_in =
             sso.finish(&from, Proof { redirect_uri, code, verifier }, &tenant).await.map_err(to_status)?;
@@ -51,7 +52,11 @@ impl Sso for Api {
         };
         admitted.write(Some(request_key(hash)), Command::CreateToken(spec)).await?;
         let ca_fingerprint = ca_fingerprint(&admitted);
-        Ok(Response::new(v1::FinishSsoReply { ca_fingerprint, lifetime_ms: lifetime.0, tenants }))
+        Ok(Response::new(internal::FinishSsoReply {
+            ca_fingerprint,
+            lifetime: Some(time::duration(lifetime.0)),
+            tenants,
+        }))
     }
 }
 
@@ -67,8 +72,7 @@ fn private_source<T>(request: &Request<T>) -> Result<String, Status> {
 /// Derives the idempotency key for creating a token. The client chooses `hash`, and must not be able to choose a key
 /// in the operators' key space with it.
 fn request_key(hash: TokenHash) -> RequestId {
-    let key = digest(&SHA256, &[b"sso:".as_slice(), hash.0.to_be_bytes().as_slice()].concat());
-    RequestId(u128::from_be_bytes(*key.as_ref().first_chunk().expect("a SHA-256 hash has 32 bytes")))
+    hash_to_key(&[b"sso:".as_slice(), hash.0.to_be_bytes().as_slice()].concat())
 }
 
 /// Derives a token's name from the low 40 bits of its hash.

@@ -2,6 +2,7 @@
 
 use berth_proto::convert::ProtoEnum;
 use berth_proto::convert::{binding, token};
+use berth_proto::time;
 use berth_proto::v1::tokens_server::Tokens;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
@@ -10,7 +11,7 @@ use berth_types::model::Role;
 use tonic::{Request, Response, Status};
 
 use crate::api::authorize::Authorized;
-use crate::api::{Api, error_status, malformed, parse_idempotency_key};
+use crate::api::{Api, error_status, malformed, pagination, parse_idempotency_key};
 use crate::auth::Resource;
 use crate::raft_log::audit::tokens_created_by;
 
@@ -57,24 +58,29 @@ impl Tokens for Api {
     ) -> Result<Response<v1::ListTokensReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
-        let tokens = view.state.tables().tokens().iter().filter_map(|(hash, token)| {
-            let tenant = token.tenant.map(|tenant| view.state.tenant(tenant).name.clone());
-            let is_visible = admitted.scope().includes(tenant.as_deref().unwrap_or_default());
-            is_visible.then(|| v1::TokenView {
-                tenant: tenant.unwrap_or_default(),
-                name: token.name.clone(),
+        let state = &view.state;
+        let tokens = state.tables().tokens().iter().map(|(hash, token)| {
+            let tenant = token.tenant.map_or("", |tenant| state.tenant(tenant).name.as_str());
+            (tenant, token.name.as_str(), (*hash, token))
+        });
+
+        let (tokens, next_page_token) = pagination::by_tenant_and_name(
+            tokens.filter(|(tenant, ..)| admitted.scope().includes(tenant)),
+            pagination::size(request.page_size),
+            &request.page_token,
+            |tenant, name, &(hash, token)| v1::TokenView {
+                tenant: tenant.to_owned(),
+                name: name.to_owned(),
                 role: token.role.to_proto(),
-                created_ms: token.created.0,
-                expires_ms: token.expires.map(|at| at.0),
+                created_at: Some(time::timestamp(token.created.0)),
+                expires_at: token.expires.map(|at| time::timestamp(at.0)),
                 by: token.by.clone(),
                 node: token.join.node.clone(),
                 binding: token.join.binding.as_ref().map(binding::to_proto),
-                last_used_ms: admitted.server.token_use.last(*hash, token).map(|at| at.0),
-            })
-        });
-        let mut tokens: Vec<v1::TokenView> = tokens.collect();
-        tokens.sort_by(|one, other| (&one.tenant, &one.name).cmp(&(&other.tenant, &other.name)));
-        Ok(Response::new(v1::ListTokensReply { tokens, as_of_index: view.applied.index }))
+                last_used_at: admitted.server.token_use.last(hash, token).map(|at| time::timestamp(at.0)),
+            },
+        )?;
+        Ok(Response::new(v1::ListTokensReply { tokens, next_page_token, as_of_index: view.applied.index }))
     }
 
     async fn revoke(
@@ -113,7 +119,9 @@ impl Tokens for Api {
         let subject = admitted.subject().to_owned();
         let role = admitted.role().to_proto();
         let servers = admitted.server.addresses().await;
-        Ok(Response::new(v1::WhoAmIReply { subject, role, tenant, servers }))
+        let ca_certificate =
+            admitted.server.keys.as_ref().map(|keys| keys.keyring().ca_pem()).unwrap_or_default();
+        Ok(Response::new(v1::WhoAmIReply { subject, role, tenant, servers, ca_certificate }))
     }
 }
 

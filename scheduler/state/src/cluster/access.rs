@@ -15,7 +15,7 @@ use berth_types::model::{
 use berth_types::name::{NameKind, is_secret_name};
 use berth_types::time::Timestamp;
 
-use super::nodes::identity::check_binding_tenants;
+use super::nodes::identity::check_binding;
 use super::tables;
 use crate::store::{Change, Holder, Memory, SharedResource};
 use crate::{hooks, store};
@@ -41,7 +41,7 @@ pub(crate) fn create_token(cx: &mut Change<'_>, spec: TokenSpec) -> Result<Reply
     if spec.role != Role::Node && spec.join != JoinTerms::default() {
         return Err(Rejection::Invalid("only an agent join token can name or bind a node".into()));
     }
-    check_binding_tenants(cx, spec.join.binding.as_ref())?;
+    check_binding(cx, spec.join.binding.as_ref())?;
     let expires = token_expiry(cx, &spec)?;
     remove_expired_tokens(cx);
     if cx.state.token_named(tenant, &spec.name).is_some() {

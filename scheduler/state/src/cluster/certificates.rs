@@ -1,7 +1,10 @@
 //! Queries over node identities: which certificates are valid, and which tenants may run on a node.
 
+use berth_types::command::UpdateMask;
 use berth_types::id::{AttemptHandle, TenantHandle};
-use berth_types::model::{CertificateSerial, Node, NodeBinding, NodeCertificate, NodeFacts, NodeIdentity};
+use berth_types::model::{
+    CertificateSerial, DEFAULT_POOL, Node, NodeBinding, NodeCertificate, NodeFacts, NodeIdentity,
+};
 
 use crate::State;
 
@@ -24,6 +27,15 @@ impl State {
 
     pub fn binding(&self, node: &str) -> Option<&NodeBinding> {
         self.identity(node)?.binding.as_ref()
+    }
+
+    /// Returns the binding that an update gives a node. An unbound node starts from its present pool.
+    pub fn merged_binding(&self, node: &str, update: &NodeBinding, mask: &UpdateMask) -> NodeBinding {
+        let before = self.binding(node).cloned().unwrap_or_else(|| {
+            let pool = self.node_named(node).map_or(DEFAULT_POOL, |handle| self.node(handle).facts.pool());
+            NodeBinding { pool: pool.to_owned(), attributes: [].into(), tenants: [].into() }
+        });
+        update.merged(before, mask)
     }
 
     /// Iterates over the certificates that have not been revoked, with their node names.

@@ -1,12 +1,12 @@
-//! The tenant hierarchy: `ApplyTenant`, `ApplyTenants` and `DeleteTenant`.
+//! The tenant hierarchy: `ApplyTenants` and `DeleteTenant`.
 
 mod checks;
 
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::command::{TenantInTree, TenantSpec};
+use berth_types::command::{TenantInTree, UpdateMask};
 use berth_types::id::TenantHandle;
-use berth_types::model::{DEFAULT_TENANT, Tenant, TenantPolicy};
+use berth_types::model::{DEFAULT_TENANT, Tenant};
 
 use super::resources::{intern_resources, release_resources};
 use super::tables;
@@ -15,24 +15,21 @@ use crate::{Index, State, Tables, hooks};
 
 const TENANTS_MAX: u64 = 100_000;
 
-pub(crate) fn apply_tenant(cx: &mut Change<'_>, spec: TenantSpec) -> Result<Reply, Rejection> {
-    let TenantInTree { parent, policy: terms, .. } = cx.state.tenant_in_tree(&spec.name);
-    let tenant = TenantInTree { spec, parent, policy: TenantPolicy { weight_thousandths: 0, ..terms } };
-    apply_tenants(cx, vec![tenant], false)
-}
-
-pub(crate) fn apply_tree(
+pub(crate) fn apply_tenants(
     cx: &mut Change<'_>,
-    tenants: Vec<TenantInTree>,
+    updates: &[(TenantInTree, UpdateMask)],
     force: bool,
 ) -> Result<Reply, Rejection> {
-    if !force {
-        checks::resources_are_known(cx.state, &tenants)?;
+    let mut tenants = Vec::with_capacity(updates.len());
+    for (at, (update, mask)) in updates.iter().enumerate() {
+        let tenant = update.merged(cx.state.tenant_in_tree(&update.spec.name), mask);
+        checks::resources_are_few(at, &tenant)?;
+        if !force {
+            checks::resources_are_known(cx.state, at, &tenant, mask)?;
+        }
+        tenants.push(tenant);
     }
-    apply_tenants(cx, tenants, force)
-}
 
-fn apply_tenants(cx: &mut Change<'_>, tenants: Vec<TenantInTree>, force: bool) -> Result<Reply, Rejection> {
     let before = cx.state.clone();
     cx.atomically(|cx| {
         let changed = set_tenants(cx, tenants)?;

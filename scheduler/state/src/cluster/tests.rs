@@ -1,5 +1,6 @@
-//! Tests of nodes, tokens and blobs.
+//! Tests of nodes, tokens, blobs and partial updates.
 
 mod blobs;
 mod nodes;
 mod tokens;
+mod updates;

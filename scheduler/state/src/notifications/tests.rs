@@ -151,7 +151,7 @@ fn channels_default_to_tenant_and_empty_list_disables() {
     let node = cluster.node("n1");
     let notify = vec![Notify { channel: "acme".into(), on: vec![NotificationTrigger::Failed] }];
     let tenant = TenantSpec { name: "default".into(), weight: 1, limit: [].into(), notify };
-    cluster.execute(Command::ApplyTenant(tenant));
+    cluster.execute(Command::apply_tenant(tenant));
     let named = |name: &str, spec: JobSpec| JobSpec { name: name.into(), ..spec };
     let silent = JobSpec { notify: Some(Vec::new()), ..notifying(None) };
     assert_eq!(cluster.run_to(named("silent", silent), node, EndReason::OomKilled), 0);

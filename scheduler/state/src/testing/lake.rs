@@ -63,7 +63,7 @@ impl Lake {
         cluster.now = timestamp("2026-12");
         let node = cluster.node("n");
         for name in ["a", "b"] {
-            cluster.execute(Command::ApplyTenant(TenantSpec {
+            cluster.execute(Command::apply_tenant(TenantSpec {
                 name: name.into(),
                 weight: 1,
                 limit: [].into(),

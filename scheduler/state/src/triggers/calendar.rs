@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use berth_types::command::UpdateMask;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::encoding::canonical::Digested;
 use berth_types::id::{JobHandle, TenantHandle};
@@ -18,7 +19,8 @@ pub(crate) fn set_calendar(
     cx: &mut Change<'_>,
     tenant: &str,
     name: String,
-    calendar: BusinessCalendar,
+    update: &BusinessCalendar,
+    mask: &UpdateMask,
 ) -> Result<Reply, Rejection> {
     let tenant = cx.state.resolve_tenant(tenant)?;
     if !NameKind::Object.is_valid(&name) {
@@ -27,7 +29,12 @@ pub(crate) fn set_calendar(
             NameKind::Object.rule()
         )));
     }
-    let charged = cx.state.calendar(tenant, &name).map_or(0, |old| old.memory());
+
+    let before = cx.state.calendar(tenant, &name);
+    let calendar = update.merged(before.map(|old| (**old).clone()).unwrap_or_default(), mask);
+    calendar.check().map_err(|error| Rejection::Invalid(error.to_string()))?;
+
+    let charged = before.map_or(0, |old| old.memory());
     store::check_share(cx.state, tenant, SharedResource::Memory, calendar.memory().saturating_sub(charged))?;
     tables::calendars::insert(cx.state, (tenant, name.clone()), calendar.into());
     reschedule(cx, tenant, Arc::new(name), JobHandle(0));

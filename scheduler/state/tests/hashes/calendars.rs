@@ -1,7 +1,7 @@
 //! Hash examples for business calendars.
 
-use berth_types::command::Command;
 use berth_types::command::reply::Rejection;
+use berth_types::command::{Command, UpdateMask};
 use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::job_spec::{Pattern, Recurrence};
 use berth_types::model::WorkItem;
@@ -12,7 +12,10 @@ use crate::Hashes;
 pub(crate) fn add(hashes: &mut Hashes) {
     let calendar =
         BusinessCalendar::parse(&["sun".into()], &["2027-01-01".into()]).expect("the example is valid");
-    hashes.add("set-calendar", &Command::SetCalendar { tenant: "t".into(), name: "c".into(), calendar });
+    hashes.add(
+        "set-calendar",
+        &Command::SetCalendar { tenant: "t".into(), name: "c".into(), calendar, mask: UpdateMask::all() },
+    );
     hashes.add("delete-calendar", &Command::DeleteCalendar { tenant: "t".into(), name: "c".into() });
     hashes.add("unknown-calendar", &Rejection::UnknownCalendar { tenant: "t".into(), name: "c".into() });
     hashes.add(

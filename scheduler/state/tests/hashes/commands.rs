@@ -25,7 +25,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let commands = [
         (
             "apply-tenant",
-            Command::ApplyTenant(TenantSpec { name: tenant.clone(), weight: 2, limit, notify: Vec::new() }),
+            Command::apply_tenant(TenantSpec { name: tenant.clone(), weight: 2, limit, notify: Vec::new() }),
         ),
         (
             "submit",
@@ -94,7 +94,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         ),
         ("admit-node", Command::AdmitNode { node }),
         ("hold", Command::SetMaintenance { duration: Some(Millis(7_200_000)) }),
-        ("apply-tenant notify", Command::ApplyTenant(tenant_with_notifications())),
+        ("apply-tenant notify", Command::apply_tenant(tenant_with_notifications())),
         ("note-deliveries", Command::RecordDeliveries(deliveries())),
         (
             "retry-notifications",

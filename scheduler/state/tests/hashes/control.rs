@@ -100,7 +100,7 @@ fn add_semaphores(hashes: &mut Hashes) {
         &Command::SetSemaphore {
             tenant: "acme".into(),
             name: "db".into(),
-            permits: 2,
+            permits: Some(2),
             description: Some("d".into()),
         },
     );

@@ -1,7 +1,7 @@
 //! Hash examples for node identities and re-encrypted secrets.
 
 use berth_types::command::reply::Reply;
-use berth_types::command::{Command, DrainRequest, IdentityChange, NodeJoin, ReencryptedValue};
+use berth_types::command::{Command, DrainRequest, IdentityChange, NodeJoin, ReencryptedValue, UpdateMask};
 use berth_types::encoding::Bytes;
 use berth_types::id::TokenHash;
 use berth_types::model::{
@@ -42,7 +42,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         IdentityChange::Join(join),
         IdentityChange::Renew,
         IdentityChange::Confirm { certificate, binding: binding.clone() },
-        IdentityChange::Bind { binding },
+        IdentityChange::Bind { binding, mask: UpdateMask::all() },
         IdentityChange::Revoke,
         IdentityChange::BeginLeave(DrainRequest { stop_after: None, force: true }),
         IdentityChange::Leave,

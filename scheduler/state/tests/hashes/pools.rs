@@ -1,7 +1,7 @@
 //! Hash examples for pools and their instances.
 
 use berth_types::command::reply::Rejection;
-use berth_types::command::{Command, ProviderCall, ProviderResponse, Scale};
+use berth_types::command::{Command, ProviderCall, ProviderResponse, Scale, UpdateMask};
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::InstanceState::{Off, Requested, Starting, Terminating, Up};
 use berth_types::model::{
@@ -39,7 +39,10 @@ pub(crate) fn add(hashes: &mut Hashes) {
             }),
         },
     );
-    hashes.add("apply-pool", &Command::ApplyPool(PoolSpec { packing: Packing::BinPack, ..spec }));
+    hashes.add(
+        "apply-pool",
+        &Command::ApplyPool { spec: PoolSpec { packing: Packing::BinPack, ..spec }, mask: UpdateMask::all() },
+    );
     hashes.add("delete-pool", &Command::DeletePool { pool: "p".into() });
     hashes.add("unknown-pool", &Rejection::UnknownPool("p".into()));
     let instance = |state| Instance {

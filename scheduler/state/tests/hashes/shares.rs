@@ -25,7 +25,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     };
     hashes.add("tenant terms", &Tenant { policy: terms.clone(), deleted: true, ..Tenant::new("a".into()) });
     let tenants = vec![TenantInTree { parent: "p".into(), policy: terms, ..TenantInTree::new("a") }];
-    hashes.add("apply-tenants", &Command::ApplyTenants { tenants, force: true });
+    hashes.add("apply-tenants", &Command::replace_tenants(tenants, true));
     hashes.add("delete-tenant", &Command::DeleteTenant { name: "a".into() });
 
     let reserve = |kind| Reserve {

@@ -98,8 +98,8 @@ impl Cluster {
     }
 
     async fn add_tenant(&self, name: &str) {
-        let tenant = TenantSpec { name: name.into(), weight: 1, ..Default::default() };
-        let request = v1::ApplyTenantRequest { tenant: Some(tenant), ..Default::default() };
+        let tenant = TenantSpec { name: name.into(), ..Default::default() };
+        let request = v1::ApplyTenantsRequest { tenants: vec![tenant], ..Default::default() };
         TenantsClient::new(self.channel_as(OPERATOR)).apply(request).await.unwrap();
     }
 
@@ -133,24 +133,26 @@ fn no_such_run() -> (ErrorCode, String) {
 /// Returns each handler's expected response to an empty request: an error code, or `None` for success.
 /// Receiving this response proves that the request passed the access check and reached the handler.
 fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
-    use ErrorCode::{Invalid, Membership, UnknownMember, UnknownNode, UnknownNotification, UnknownTenant};
+    use ErrorCode::{
+        Invalid, Membership, UnknownJob, UnknownMember, UnknownNode, UnknownNotification, UnknownTenant,
+    };
     BTreeMap::from([
         ("berth.v1.Jobs/Submit", Some(Invalid)),
         ("berth.v1.Jobs/Validate", Some(Invalid)),
         ("berth.v1.Jobs/Parse", None),
-        ("berth.v1.Jobs/Stop", Some(UnknownTenant)),
-        ("berth.v1.Jobs/Pause", Some(UnknownTenant)),
-        ("berth.v1.Jobs/Delete", Some(UnknownTenant)),
-        ("berth.v1.Jobs/ListVersions", Some(Invalid)),
-        ("berth.v1.Jobs/GetVersion", Some(Invalid)),
-        ("berth.v1.Jobs/Rollback", Some(UnknownTenant)),
-        ("berth.v1.Jobs/ListInstances", Some(Invalid)),
-        ("berth.v1.Jobs/Get", Some(Invalid)),
+        ("berth.v1.Jobs/Stop", Some(UnknownJob)),
+        ("berth.v1.Jobs/Pause", Some(UnknownJob)),
+        ("berth.v1.Jobs/Delete", Some(UnknownJob)),
+        ("berth.v1.Jobs/ListVersions", Some(UnknownJob)),
+        ("berth.v1.Jobs/GetVersion", Some(UnknownJob)),
+        ("berth.v1.Jobs/Rollback", Some(UnknownJob)),
+        ("berth.v1.Jobs/ListInstances", Some(UnknownJob)),
+        ("berth.v1.Jobs/Get", Some(UnknownJob)),
         ("berth.v1.Jobs/List", None),
-        ("berth.v1.Blobs/Reserve", Some(UnknownTenant)),
-        ("berth.v1.Blobs/Write", Some(UnknownTenant)),
-        ("berth.v1.Blobs/Commit", Some(UnknownTenant)),
-        ("berth.v1.Blobs/Read", Some(UnknownTenant)),
+        ("berth.v1.Blobs/Reserve", None),
+        ("berth.v1.Blobs/Write", None),
+        ("berth.v1.Blobs/Commit", None),
+        ("berth.v1.Blobs/Read", Some(Invalid)),
         ("berth.v1.Runs/Get", Some(Invalid)),
         ("berth.v1.Runs/List", None),
         ("berth.v1.Runs/ListTasks", Some(Invalid)),
@@ -160,38 +162,37 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Runs/Approve", Some(Invalid)),
         ("berth.v1.Runs/Reject", Some(Invalid)),
         ("berth.v1.Runs/Watch", None),
-        ("berth.v1.Batches/Backfill", Some(Invalid)),
-        ("berth.v1.Batches/Repair", Some(Invalid)),
-        ("berth.v1.Batches/PlanRepair", Some(ErrorCode::UnknownJob)),
+        ("berth.v1.Batches/Backfill", Some(UnknownJob)),
+        ("berth.v1.Batches/Repair", Some(UnknownJob)),
+        ("berth.v1.Batches/PlanRepair", Some(UnknownJob)),
         ("berth.v1.Batches/Get", Some(ErrorCode::UnknownBatch)),
         ("berth.v1.Batches/List", None),
         ("berth.v1.Batches/Control", Some(Invalid)),
         ("berth.v1.Lineage/ListDatasets", None),
-        ("berth.v1.Lineage/Trace", Some(ErrorCode::UnknownJob)),
-        ("berth.v1.Lineage/Accept", Some(ErrorCode::UnknownJob)),
+        ("berth.v1.Lineage/Trace", Some(UnknownJob)),
+        ("berth.v1.Lineage/Accept", Some(UnknownJob)),
         ("berth.v1.Events/Emit", Some(Invalid)),
         ("berth.v1.Events/EmitSigned", Some(ErrorCode::Denied)),
-        ("berth.v1.Events/List", Some(Invalid)),
-        ("berth.v1.Calendars/Set", Some(UnknownTenant)),
-        ("berth.v1.Calendars/Get", Some(UnknownTenant)),
+        ("berth.v1.Events/List", Some(UnknownJob)),
+        ("berth.v1.Calendars/Set", Some(Invalid)),
+        ("berth.v1.Calendars/Get", Some(ErrorCode::UnknownCalendar)),
         ("berth.v1.Calendars/List", None),
-        ("berth.v1.Calendars/Delete", Some(UnknownTenant)),
+        ("berth.v1.Calendars/Delete", Some(ErrorCode::UnknownCalendar)),
         ("berth.v1.Tenants/Apply", Some(Invalid)),
         ("berth.v1.Tenants/Get", Some(UnknownTenant)),
         ("berth.v1.Tenants/List", None),
         ("berth.v1.Tenants/ListQueue", None),
         ("berth.v1.Tenants/ListVolumes", None),
-        ("berth.v1.Tenants/DeleteVolume", Some(UnknownTenant)),
-        ("berth.v1.Services/Get", Some(Invalid)),
+        ("berth.v1.Tenants/DeleteVolume", Some(ErrorCode::UnknownVolume)),
+        ("berth.v1.Services/Get", Some(UnknownJob)),
         ("berth.v1.Services/List", None),
         ("berth.v1.Services/Scale", Some(Invalid)),
-        ("berth.v1.Services/Restart", Some(UnknownTenant)),
-        ("berth.v1.Services/Promote", Some(UnknownTenant)),
-        ("berth.v1.Services/Rollback", Some(UnknownTenant)),
+        ("berth.v1.Services/Restart", Some(UnknownJob)),
+        ("berth.v1.Services/Promote", Some(UnknownJob)),
+        ("berth.v1.Services/Rollback", Some(UnknownJob)),
         ("berth.v1.Semaphores/Set", Some(Invalid)),
         ("berth.v1.Semaphores/List", None),
-        ("berth.v1.Semaphores/Delete", Some(UnknownTenant)),
-        ("berth.v1.Tenants/ApplyAll", Some(Invalid)),
+        ("berth.v1.Semaphores/Delete", Some(ErrorCode::UnknownSemaphore)),
         ("berth.v1.Tenants/Delete", Some(UnknownTenant)),
         ("berth.v1.Tenants/Usage", None),
         ("berth.v1.Placement/Why", Some(Invalid)),
@@ -200,15 +201,15 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Tokens/List", None),
         ("berth.v1.Tokens/Revoke", Some(ErrorCode::UnknownToken)),
         ("berth.v1.Tokens/WhoAmI", None),
-        ("berth.v1.Sso/Begin", Some(ErrorCode::NotReady)),
-        ("berth.v1.Sso/Finish", Some(ErrorCode::NotReady)),
+        ("berth.internal.v1.Sso/Begin", Some(ErrorCode::NotReady)),
+        ("berth.internal.v1.Sso/Finish", Some(ErrorCode::NotReady)),
         ("berth.v1.Audit/List", None),
-        ("berth.v1.Join/JoinNode", Some(Invalid)),
-        ("berth.v1.Join/RenewNode", Some(Invalid)),
-        ("berth.v1.Join/BeginLeave", Some(ErrorCode::Denied)),
-        ("berth.v1.Join/Leave", Some(ErrorCode::Denied)),
-        ("berth.v1.Join/JoinServer", Some(Invalid)),
-        ("berth.v1.Join/ServerKeys", Some(ErrorCode::Denied)),
+        ("berth.internal.v1.Join/JoinNode", Some(Invalid)),
+        ("berth.internal.v1.Join/RenewNode", Some(Invalid)),
+        ("berth.internal.v1.Join/BeginLeave", Some(ErrorCode::Denied)),
+        ("berth.internal.v1.Join/Leave", Some(ErrorCode::Denied)),
+        ("berth.internal.v1.Join/JoinServer", Some(Invalid)),
+        ("berth.internal.v1.Join/ServerKeys", Some(ErrorCode::Denied)),
         ("berth.v1.Keys/Status", None),
         ("berth.v1.Keys/RotateAuthority", None),
         ("berth.v1.Keys/RetireAuthorities", None),
@@ -218,7 +219,7 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Secrets/SetConnection", Some(Invalid)),
         ("berth.v1.Secrets/ListConnectionKinds", None),
         ("berth.v1.Secrets/List", None),
-        ("berth.v1.Secrets/Delete", Some(UnknownTenant)),
+        ("berth.v1.Secrets/Delete", Some(ErrorCode::UnknownSecret)),
         ("berth.v1.Notifications/List", None),
         ("berth.v1.Notifications/Get", Some(UnknownNotification)),
         ("berth.v1.Notifications/Retry", Some(Invalid)),
@@ -230,24 +231,24 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Nodes/Remove", Some(UnknownNode)),
         ("berth.v1.Nodes/Admit", Some(UnknownNode)),
         ("berth.v1.Nodes/Revoke", Some(UnknownNode)),
-        ("berth.v1.Nodes/Bind", Some(UnknownNode)),
+        ("berth.v1.Nodes/Bind", Some(Invalid)),
         ("berth.v1.Pools/Apply", Some(Invalid)),
         ("berth.v1.Pools/List", None),
         ("berth.v1.Pools/Get", Some(ErrorCode::UnknownPool)),
         ("berth.v1.Pools/Delete", Some(ErrorCode::UnknownPool)),
         ("berth.v1.Logs/Read", Some(Invalid)),
         ("berth.v1.Search/Find", None),
-        ("berth.v1.LogSegments/List", None),
-        ("berth.v1.LogSegments/Read", None),
+        ("berth.internal.v1.LogSegments/List", None),
+        ("berth.internal.v1.LogSegments/Read", None),
         ("berth.v1.Tasks/Exec", Some(Invalid)),
         ("berth.v1.Tasks/ReadFiles", Some(Invalid)),
         ("berth.v1.Tasks/Usage", None),
         ("berth.v1.Tasks/GetCommand", Some(Invalid)),
         ("berth.v1.Tasks/ListScrapeTargets", None),
         ("berth.v1.Tasks/Scrape", Some(Invalid)),
-        ("berth.v1.History/GetGrid", Some(Invalid)),
+        ("berth.v1.History/GetGrid", Some(UnknownJob)),
         ("berth.v1.History/GetTaskUsage", Some(Invalid)),
-        ("berth.v1.History/GetServiceUsage", Some(Invalid)),
+        ("berth.v1.History/GetServiceUsage", Some(UnknownJob)),
         ("berth.v1.History/GetNodeUsage", Some(UnknownNode)),
         ("berth.v1.History/GetTenantUsage", Some(UnknownTenant)),
         ("berth.v1.Upgrades/Status", None),
@@ -259,7 +260,7 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Operator/SwitchOver", Some(Membership)),
         ("berth.v1.Operator/Status", None),
         ("berth.v1.Operator/Metrics", None),
-        ("berth.v1.Operator/SetMaintenance", None),
+        ("berth.v1.Operator/SetMaintenance", Some(Invalid)),
         ("berth.v1.Operator/SetStopAfter", Some(Invalid)),
         ("berth.v1.Operator/SetRetention", None),
         ("berth.v1.Operator/SetBlobSpace", Some(Invalid)),
@@ -272,7 +273,7 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Recovery/PlanResume", None),
         ("berth.v1.Recovery/Resume", None),
         ("berth.v1.Recovery/TransferLeader", Some(UnknownMember)),
-        ("berth.v1.Recovery/SetFenceAfter", None),
+        ("berth.v1.Recovery/SetFenceAfter", Some(Invalid)),
         ("berth.v1.Recovery/PlanPromotion", Some(Membership)),
         ("berth.v1.Recovery/Promote", Some(Membership)),
         ("berth.agent.v1.Agents/RecoverAttempts", None),
@@ -314,6 +315,7 @@ async fn every_method_enforces_its_role() {
     let cluster = cluster_with_test_auth().await;
     let actions = BTreeMap::from_iter(METHODS.iter().copied());
     let empty_request_results = empty_request_results();
+    let mut unexpected = BTreeMap::new();
     for method in all_methods() {
         let method = method.as_str();
         for (role, allowed) in [
@@ -346,9 +348,12 @@ async fn every_method_enforces_its_role() {
                 assert_ne!(error.code(), Code::Unimplemented, "{method} for a {role}: {error}");
                 status::from_status(&error).map_or(ErrorCode::Unspecified, |detail| detail.error())
             });
-            assert_eq!(error, empty_request_results[method], "{method} for a {role}");
+            if error != empty_request_results[method] {
+                unexpected.insert(format!("{method} for a {role}"), error);
+            }
         }
     }
+    assert!(unexpected.is_empty(), "{unexpected:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -366,6 +371,24 @@ async fn rejects_unknown_methods_and_allows_health_and_reflection() {
     {
         cluster.call(TestCaller { role: "viewer", scope: Some("nowhere") }, public).await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unset_tenant_is_that_of_the_spec_or_else_the_callers() {
+    let cluster = cluster_with_test_auth().await;
+    cluster.add_tenant("acme").await;
+    let mut runs = RunsClient::new(cluster.channel_as(OPERATOR));
+
+    let cases = [(ANN, "", "acme"), (OPERATOR, "", "default"), (OPERATOR, "acme", "acme")];
+    for (key, (caller, spec_tenant, expected)) in (1..).zip(cases) {
+        let mut jobs = JobsClient::new(cluster.channel_as(caller));
+        let run = jobs.submit(start_request("", spec_tenant, key)).await.unwrap().into_inner().run;
+        let reply = runs.get(v1::GetRunRequest { run, ..Default::default() }).await.unwrap();
+        assert_eq!(reply.into_inner().run.unwrap().tenant, expected);
+    }
+
+    let foreign = JobsClient::new(cluster.channel_as(ANN)).submit(start_request("", "default", 4)).await;
+    assert_eq!(failure(foreign), denied());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -480,8 +503,7 @@ async fn assert_own_run_visible(cluster: &Cluster, own: &str) {
     assert_eq!(runs.get(get).await.unwrap().into_inner().run.unwrap().tenant, "acme");
     let tasks = v1::ListTasksRequest { run: own.to_owned(), ..Default::default() };
     assert_eq!(runs.list_tasks(tasks).await.unwrap().into_inner().tasks.len(), 1);
-    let logs =
-        v1::ReadLogsRequest { run: own.to_owned(), stream: v1::LogStream::Both.into(), ..Default::default() };
+    let logs = v1::ReadLogsRequest { run: own.to_owned(), ..Default::default() };
     let unstarted = LogsClient::new(cluster.channel_as(ANN)).read(logs).await.map(drop);
     assert_eq!(failure(unstarted).0, ErrorCode::LogsUnavailable);
     let cancel = v1::CancelRunRequest { run: own.to_owned(), ..Default::default() };

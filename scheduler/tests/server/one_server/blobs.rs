@@ -30,7 +30,7 @@ struct Tenant {
 impl Tenant {
     async fn new(cluster: &Cluster, name: &str) -> Tenant {
         wait_for_leader(cluster).await;
-        execute(cluster, Command::ApplyTenant(TenantInTree::new(name).spec), Millis(0)).await;
+        execute(cluster, Command::apply_tenant(TenantInTree::new(name).spec), Millis(0)).await;
         Tenant { name: name.to_owned(), client: BlobsClient::new(cluster.channel.clone()) }
     }
 

@@ -1,9 +1,9 @@
 //! Tests the requests that a server rejects, and its error messages.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use berth_proto::convert::status;
+use berth_proto::time;
 use berth_proto::v1::jobs_client::JobsClient;
 use berth_proto::v1::operator_client::OperatorClient;
 use berth_proto::v1::{AddMemberRequest, ErrorCode, GetJobRequest, ListJobsRequest, MembersRequest};
@@ -36,12 +36,12 @@ async fn submit_all_with_retries(change: impl FnOnce(Config) -> Config) -> u32 {
         waiting.spawn(async move {
             let mut rejected = 0;
             while let Err(error) = submit(&cluster, number).await {
-                assert_eq!(error.code(), Code::ResourceExhausted, "{error}");
+                assert_eq!(error.code(), Code::Unavailable, "{error}");
                 let detail = status::from_status(&error).unwrap();
                 assert_eq!((detail.error(), detail.code.as_str()), (ErrorCode::Overloaded, "E903"));
-                let pause =
-                    detail.retry_after_ms.filter(|pause| *pause > 0).expect("the error has a retry delay");
-                tokio::time::sleep(Duration::from_millis(pause)).await;
+                let pause = time::to_std(detail.retry_after);
+                assert!(!pause.is_zero(), "the error has no retry delay");
+                tokio::time::sleep(pause).await;
                 rejected += 1;
             }
             rejected
@@ -123,6 +123,6 @@ async fn rejects_invalid_schedule_and_lists_next_times() {
     jobs.submit(submission(&spec, false, 1)).await.unwrap();
     let request = GetJobRequest { tenant: spec.tenant, job: spec.name, ..Default::default() };
     let job = jobs.get(request).await.unwrap().into_inner().job.unwrap();
-    assert_eq!(job.next_ms.len(), 3, "the schedule ends after three runs");
-    assert!(job.next_ms.is_sorted());
+    assert_eq!(job.next_times.len(), 3, "the schedule ends after three runs");
+    assert!(job.next_times.into_iter().map(time::timestamp_ms).is_sorted());
 }

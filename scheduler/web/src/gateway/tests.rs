@@ -114,7 +114,7 @@ async fn every_route_is_served_and_requires_authentication() {
         let (status, message) = fixture.error(fixture.signed_in(&line), "").await;
         assert_eq!(status, 400, "{line}");
         let fields: Vec<_> = rest::fields::settable(&route.descriptor().input())
-            .map(|field| field.name().to_owned())
+            .map(|field| berth_json::key(&field))
             .collect();
         let matches_route = message.ends_with(&format!("[{}]", fields.join(", ")));
         assert!(matches_route || message.starts_with("invalid value for `action`"), "{line}: {message}");

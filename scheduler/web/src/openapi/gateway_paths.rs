@@ -84,7 +84,8 @@ fn live() -> Value {
 }
 
 fn begin_sso(schemas: &mut Schemas) -> Value {
-    let reply = DESCRIPTORS.get_message_by_name("berth.v1.BeginSsoReply").expect("defined in sso.proto");
+    let reply =
+        DESCRIPTORS.get_message_by_name("berth.internal.v1.BeginSsoReply").expect("defined in sso.proto");
     json!({
         "operationId": "Session_BeginSso",
         "tags": ["Session"],

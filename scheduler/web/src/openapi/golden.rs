@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::{env, fs};
 
-use berth_json::{DESCRIPTORS, comment};
+use berth_json::{DESCRIPTORS, comment, description};
 use prost_reflect::{
     EnumDescriptor, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, MethodDescriptor,
 };
@@ -20,10 +20,11 @@ const INTRODUCTION: &str = "# gRPC methods and REST paths
 This page lists every method in the gRPC package `berth.v1` with its REST path. It is generated from the `.proto` files and the route table. See the [API reference](api.md) for how to call them.
 The types shown are protobuf types. The [REST API](../guides/web-ui.md#rest-api) maps them to JSON as defined in `json.proto`, and each server describes the result at `/v1/openapi.json`.
 A `JobSpec` is what `Jobs/Parse` makes of a [spec](spec.md), so its types link to their `.proto` files.
+`Timestamp`, `Duration` and `FieldMask` are the well-known types of `google.protobuf`. Any release may change or remove what is marked as unstable.
 
 A field that is listed without a type is one of these:
 
-- `idempotency_key` (bytes): 16 optional bytes that the caller chooses. A retry with the same key returns the original response.
+- `idempotency_key` (bytes): Up to 128 optional bytes that the caller chooses. A retry with the same key returns the original response. A retry without a key can apply the request twice.
 - `page_size` (uint32): The maximum number of results per page, which is at most 1,000 and defaults to 100.
 - `page_token` (string): The previous response's `next_page_token`, or empty for the first page.
 - `next_page_token` (string): Empty on the last page.
@@ -34,7 +35,7 @@ A field that is listed without a type is one of these:
 
 /// The name, type and comment of each field that the introduction describes.
 const COMMON_FIELDS: [(&str, &str, &str); 7] = [
-    ("idempotency_key", "bytes", "Optional. 16 bytes."),
+    ("idempotency_key", "bytes", "Optional. Up to 128 bytes that make the request safe to retry."),
     ("page_size", "uint32", "Maximum number of results per page. At most 1,000; defaults to 100."),
     (
         "page_token",
@@ -95,7 +96,7 @@ fn method(method: &MethodDescriptor, types: &mut Types) -> String {
     let mut text = format!("\n### {name}\n");
     let routes = ROUTES.iter().filter(|route| route.method == name);
     text.extend(routes.map(|route| format!("\n`{} {}`\n", route.verb, route.path)));
-    text += &paragraph(&comment(&method.parent_file(), method.path()));
+    text += &paragraph(&description(&method.parent_file(), method.path(), &method.options()));
     text += &types
         .payload(if method.is_client_streaming() { "Request stream" } else { "Request" }, &method.input());
     text + &types
@@ -121,16 +122,20 @@ impl Types {
     }
 
     fn fields(&mut self, title: &str, message: &MessageDescriptor) -> String {
-        let doc = |path: &[i32]| comment(&message.parent_file(), path);
-        let items =
-            message.fields().map(|field| item(field.name(), &self.field_type(&field), doc(field.path())));
-        paragraph(&doc(message.path())) + &list(title, items)
+        let file = message.parent_file();
+        let items = message.fields().map(|field| {
+            item(field.name(), &self.field_type(&field), description(&file, field.path(), &field.options()))
+        });
+        paragraph(&comment(&file, message.path())) + &list(title, items)
     }
 
     fn field_type(&mut self, field: &FieldDescriptor) -> String {
         let single = match field.kind() {
             Kind::Message(entry) if field.is_map() => {
                 format!("map to {}", self.field_type(&entry.map_entry_value_field()))
+            }
+            Kind::Message(message) if message.package_name() == "google.protobuf" => {
+                message.name().to_owned()
             }
             Kind::Message(message) => self.message_link(&message),
             Kind::Enum(enumeration) => {
@@ -158,7 +163,7 @@ impl Types {
     ) -> String {
         let name = full_name.trim_start_matches("berth.v1.");
         if SPEC_FILES.contains(&file.name()) {
-            return format!("[{name}](../../proto/proto/{})", file.name());
+            return format!("[{name}](../../proto/api/proto/{})", file.name());
         }
         if !self.sections.contains_key(name) {
             // Insert a placeholder first, because types can be recursive.
@@ -171,10 +176,11 @@ impl Types {
 }
 
 fn values(enumeration: &EnumDescriptor) -> String {
-    let doc = |path: &[i32]| comment(&enumeration.parent_file(), path);
-    let items =
-        enumeration.values().map(|value| item(value.name(), &value.number().to_string(), doc(value.path())));
-    paragraph(&doc(enumeration.path())) + &list("Values", items)
+    let file = enumeration.parent_file();
+    let items = enumeration.values().map(|value| {
+        item(value.name(), &value.number().to_string(), description(&file, value.path(), &value.options()))
+    });
+    paragraph(&comment(&file, enumeration.path())) + &list("Values", items)
 }
 
 /// A field or an enum value.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use berth_client::{Client, LogDecoder, LogFrom, LogItem, LogQuery, LogStream, RunRef};
+use berth_proto::time::timestamp_ms;
 use berth_proto::v1::{self, read_logs_request};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
@@ -73,7 +74,7 @@ fn query(call: &Call) -> LogQuery {
             Some(read_logs_request::From::Offset(offset)) => LogFrom::Offset(offset),
             Some(read_logs_request::From::TailBytes(bytes)) => LogFrom::TailBytes(bytes),
             Some(read_logs_request::From::TailLines(lines)) => LogFrom::TailLines(lines),
-            Some(read_logs_request::From::SinceMs(ms)) => LogFrom::Since(ms),
+            Some(read_logs_request::From::Since(since)) => LogFrom::Since(timestamp_ms(since)),
         },
         follow: request.follow,
         times: request.times,

@@ -116,7 +116,6 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::PUT, "/v1/nodes/{name}/binding", "Nodes/Bind"),
     route(Method::GET, "/v1/tenants", "Tenants/List"),
     route(Method::POST, "/v1/tenants", "Tenants/Apply"),
-    route(Method::PUT, "/v1/tenants", "Tenants/ApplyAll"),
     route(Method::DELETE, "/v1/tenants/{name}", "Tenants/Delete"),
     route(Method::GET, "/v1/tenant-usage", "Tenants/Usage"),
     route(Method::GET, "/v1/tenants/{name}", "Tenants/Get"),

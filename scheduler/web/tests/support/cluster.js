@@ -193,7 +193,7 @@ export class Cluster {
     return reply.body;
   }
 
-  addTenant = (name, limit) => this.rest("POST", "tenants", { tenant: { name, weight: 1, limit } });
+  addTenant = (name, limit) => this.rest("POST", "tenants", { tenants: [{ name, limit }] });
 
   /** Registers `tenant/name`, and returns the ID of its run. */
   async submit(job, fields, request = { start: true }) {

@@ -1,7 +1,7 @@
 // Parts shared by the pages for connections, secrets and tokens.
 
-import { api, request } from "../api.js";
-import { useAll, useLive } from "../live/hooks.js";
+import { api, request, requestAll } from "../api.js";
+import { useAll } from "../live/hooks.js";
 import { html } from "../ui.js";
 import { Field } from "./action.js";
 import { Card, Heading, Loaded, Time } from "./basics.js";
@@ -29,7 +29,7 @@ export const CHANGED_COLUMN = {
 
 /** A page with a filterable list. `select` picks its items from the response, and the children are actions. */
 export function ListPage({ title, list, select = (items) => items, query: { tenant, q = "" }, children, ...table }) {
-  const content = ({ items }) => {
+  const content = (items) => {
     const shown = select(items).filter((item) => qualified(item).toLowerCase().includes(q.toLowerCase()));
     return html`<${Table} key=${tenant} ...${table} label=${title} items=${shown.slice(0, ROWS_MAX)}
         empty=${q ? "Nothing matches the filter." : table.empty} />
@@ -39,7 +39,7 @@ export function ListPage({ title, list, select = (items) => items, query: { tena
     <${Heading} title=${title}>
       <${TextFilter} label="Filter by name" value=${q} /><${TenantFilter} value=${tenant} />${children}
     <//>
-    <${Card}><${Loaded} from=${useLive(api([list], { tenant }))}>${content}<//><//>`;
+    <${Card}><${Loaded} from=${useAll([list], { tenant })}>${content}<//><//>`;
 }
 
 /** The tenant and name of a new object. The children are further choices of tenant. */
@@ -69,7 +69,7 @@ export const SecretField = (field) =>
 
 /** Setting a secret overwrites it, which a user who adds one does not expect. */
 export async function checkIsNew(tenant, name) {
-  const { items } = await request("GET", api(["secrets"], { tenant }));
+  const items = await requestAll(["secrets"], { tenant });
   if (items.some((secret) => secret.tenant === tenant && secret.name === name))
     throw new Error("this name is taken; update it in the list instead");
 }

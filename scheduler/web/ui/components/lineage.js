@@ -1,6 +1,6 @@
 // Lineage components shared by the lineage, repair, job and run pages.
 
-import { api } from "../api.js";
+import { api, requestAll } from "../api.js";
 import { plural } from "../format.js";
 import { useFetch } from "../live/hooks.js";
 import { traceLink } from "../router.js";
@@ -8,7 +8,8 @@ import { html } from "../ui.js";
 
 /** Links to the lineage of a job or another `subject`, if the job declares data. */
 export function LineageLink({ tenant, job, version, subject = `${tenant}/${job}` }) {
-  const { data } = useFetch(api(["datasets"], { tenant }), version);
+  const load = async () => ({ items: await requestAll(["datasets"], { tenant }), next_page_token: null });
+  const { data } = useFetch(api(["datasets"], { tenant }), version, load);
   const declares = data?.items.some((dataset) => dataset.tenant === tenant && dataset.job === job);
   return declares && html`<a class="button" href=${traceLink(subject)}>Show lineage</a>`;
 }

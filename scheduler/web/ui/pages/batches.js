@@ -1,9 +1,7 @@
-import { api } from "../api.js";
-import { Card, Elapsed, Heading, Loaded, SegmentedControl, State, Time } from "../components/basics.js";
+import { Card, Elapsed, Heading, SegmentedControl, State, Time } from "../components/basics.js";
 import { TenantFilter } from "../components/filters.js";
-import { Table } from "../components/table.js";
+import { PagedTable } from "../components/table.js";
 import { capitalize, number } from "../format.js";
-import { useLive } from "../live/hooks.js";
 import { batchLink } from "../router.js";
 import { html } from "../ui.js";
 import { JOB, Progress } from "./batch/jobs.js";
@@ -30,12 +28,13 @@ const COLUMNS = [
 ];
 
 export function Batches({ query: { tenant, kind } }) {
-  const batches = useLive(api(["batches"], { tenant, kind }));
-  const table = ({ items }) => html`<${Table} label="Batches" columns=${COLUMNS} items=${items} empty=${NO_BATCHES} />`;
   return html`
     <${Heading} title="Batches">
       <${SegmentedControl} name="kind" value=${kind} choices=${{ "": "All", backfill: "Backfills", repair: "Repairs" }} />
       <${TenantFilter} value=${tenant} />
     <//>
-    <${Card}><${Loaded} from=${batches}>${table}<//><//>`;
+    <${Card}>
+      <${PagedTable} label="Batches" columns=${COLUMNS} parts=${["batches"]} query=${{ tenant, kind }}
+        empty=${NO_BATCHES} />
+    <//>`;
 }

@@ -2,7 +2,7 @@ import { api, now } from "../api.js";
 import { useCaller } from "../caller.js";
 import { Card, Heading, Loaded } from "../components/basics.js";
 import { TenantFilter } from "../components/filters.js";
-import { useLive } from "../live/hooks.js";
+import { useAll, useLive } from "../live/hooks.js";
 import { navigate, withQuery } from "../router.js";
 import { html, useLayoutEffect, useState } from "../ui.js";
 import { OpenBatches } from "./batch/jobs.js";
@@ -42,8 +42,8 @@ function traceRequest(text, datasets, defaultTenant) {
 }
 
 export function Lineage({ query }) {
-  const datasets = useLive(api(["datasets"], { tenant: query.tenant }));
-  const renderDatasets = ({ items }) =>
+  const datasets = useAll(["datasets"], { tenant: query.tenant });
+  const renderDatasets = (items) =>
     items.length || query.q ? html`<${Datasets} datasets=${items} query=${query} />` : html`<${EmptyState} />`;
   return html`
     <${Heading} title="Lineage">
@@ -126,6 +126,6 @@ const Legend = () => html`<p class="footer lane-legend dim">
 </p>`;
 
 function OpenRepairs({ tenant }) {
-  const { data } = useLive(api(["batches"], { tenant, kind: "repair" }));
-  return html`<${OpenBatches} batches=${data?.items} />`;
+  const { data } = useAll(["batches"], { tenant, kind: "repair" });
+  return html`<${OpenBatches} batches=${data} />`;
 }

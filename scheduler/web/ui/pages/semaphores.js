@@ -1,6 +1,6 @@
 // Lists semaphores with their holders, and creates, resizes and deletes them.
 
-import { api, request } from "../api.js";
+import { api, request, requestAll } from "../api.js";
 import { useCaller } from "../caller.js";
 import { Action, Field } from "../components/action.js";
 import { Bar, Card, Heading } from "../components/basics.js";
@@ -15,12 +15,9 @@ const save = ({ tenant, name, permits, description }) =>
 /** Setting a semaphore resizes an existing one, which a user who adds one does not expect. */
 async function add(semaphore) {
   const { tenant, name } = semaphore;
-  let page;
-  do {
-    page = await request("GET", api(["semaphores"], { tenant, page_token: page?.next_page_token }));
-    if (page.items.some((other) => other.tenant === tenant && other.name === name))
-      throw new Error("this name is taken; update it in the list instead");
-  } while (page.next_page_token);
+  const items = await requestAll(["semaphores"], { tenant });
+  if (items.some((other) => other.tenant === tenant && other.name === name))
+    throw new Error("this name is taken; update it in the list instead");
   await save(semaphore);
 }
 

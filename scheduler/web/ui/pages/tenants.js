@@ -13,7 +13,7 @@ const COLUMNS = [
   { name: "Parent", width: "9rem", cell: (tenant) => tenant.parent },
   ...resourceColumns("limit"),
   { name: "Guarantee", cell: (tenant) => amounts(tenant.policy.guarantee) },
-  { name: "Weight", width: "6.5rem", cell: (tenant) => number(tenant.weight_milli / 1000) },
+  { name: "Weight", width: "6.5rem", cell: (tenant) => number(tenant.weight) },
   { name: "Jobs", width: "6.5rem", cell: (tenant) => number(tenant.jobs) },
   { name: "Active runs", width: "6.5rem", cell: (tenant) => number(tenant.active_runs) },
 ];

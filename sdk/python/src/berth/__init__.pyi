@@ -43,6 +43,12 @@ from ._task import secret as secret
 from ._values.tagged import register_type as register_type
 from ._views import Applied as Applied
 from ._views import Calendar as Calendar
+from ._views import JobInfo as JobInfo
+from ._views import Node as Node
 from ._views import Run as Run
+from ._views import SecretInfo as SecretInfo
 from ._views import Service as Service
 from ._views import Task as Task
+from ._views import Tenant as Tenant
+from ._views import TokenInfo as TokenInfo
+from ._views import Usage as Usage

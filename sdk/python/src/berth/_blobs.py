@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from ._errors import Internal, Unavailable
 from ._pool import Pool
 from ._upload import Upload
-from .v1 import blobs_pb2
+from .v1 import blobs_pb2, stubs
 
 _BATCH_BYTES_MAX = 1 << 20
 _BATCH_PARTS_MAX = 64
@@ -20,13 +20,13 @@ async def upload(pool: Pool, tenant: str, files: Upload) -> str:
     blobs = [blobs_pb2.Blob(digest=digest, size=size) for digest, size in files.sizes.items()]
     reserve = blobs_pb2.ReserveBlobsRequest(tenant=tenant, blobs=blobs)
     commit = blobs_pb2.CommitBlobsRequest(tenant=tenant, blobs=blobs, manifest=files.manifest)
-    missing = await pool.call("Blobs/Reserve", reserve, blobs_pb2.MissingBlobs)
+    missing = await pool.call(stubs.Blobs.Reserve, reserve)
     for _ in range(_ROUNDS_MAX):
         batches = _batches(files, missing.blobs)
         while parts := await asyncio.to_thread(next, batches, None):
             write = blobs_pb2.WriteBlobsRequest(tenant=tenant, parts=parts)
-            await pool.call("Blobs/Write", write, blobs_pb2.WriteBlobsReply)
-        missing = await pool.call("Blobs/Commit", commit, blobs_pb2.MissingBlobs)
+            await pool.call(stubs.Blobs.Write, write)
+        missing = await pool.call(stubs.Blobs.Commit, commit)
         if not missing.blobs:
             return files.name(tenant)
     raise Unavailable("too few servers stayed up during the upload; try again")
@@ -49,7 +49,7 @@ async def _download(pool: Pool, request: blobs_pb2.ReadBlobRequest) -> bytes:
     content = bytearray()
     while True:
         request.offset = len(content)
-        reply = await pool.call("Blobs/Read", request, blobs_pb2.ReadBlobReply)
+        reply = await pool.call(stubs.Blobs.Read, request)
         content += reply.data
         if not reply.data or len(content) >= reply.size:
             return bytes(content)

@@ -1,14 +1,15 @@
 """The async client. The synchronous client wraps it."""
 
 import asyncio
+import copy
 import hashlib
 import os
-import secrets
 import sys
 import warnings
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from datetime import date, datetime
+from contextlib import aclosing, contextmanager
+from datetime import date, datetime, timedelta
+from secrets import token_hex
 from typing import Any, Self
 
 from . import _blobs, _config, _context, _pins, _results, _runs, _upload
@@ -24,40 +25,38 @@ from ._errors import (
     UpdateFailed,
 )
 from ._logs import LogLine, LogReader
-from ._pool import Pool, Reply
+from ._method import Reply, Request, StreamingMethod, UnaryMethod
+from ._pool import Pool
 from ._rejections import errors_among
 from ._spec import Job, Spec, as_text, resolved_text
-from ._views import Applied, Calendar, Run, Service, Task
-from .v1 import calendars_pb2, jobs_pb2, runs_pb2, semaphores_pb2, services_pb2, tokens_pb2
+from ._views import Applied, Calendar, JobInfo, Node, Run, SecretInfo, Service, Task, Tenant, TokenInfo, Usage
+from ._wire import Amounts, encode_amounts, enum_name, spell
+from .v1 import (
+    calendars_pb2,
+    jobs_pb2,
+    nodes_pb2,
+    notify_pb2,
+    runs_pb2,
+    secrets_pb2,
+    semaphores_pb2,
+    services_pb2,
+    stubs,
+    tenants_pb2,
+    tokens_pb2,
+)
 from .v1.errors_pb2 import SEVERITY_ERROR
 from .v1.job_spec_pb2 import JobSpec
-from .v1.types_pb2 import SKIP_REASON_ALREADY_SUCCEEDED
+from .v1.types_pb2 import SKIP_REASON_ALREADY_SUCCEEDED, Role
 
 _SERVICE_POLL_INTERVAL_S = 0.3
-
-_TenantRequest = (
-    jobs_pb2.SubmitRequest
-    | jobs_pb2.StopJobRequest
-    | jobs_pb2.DeleteJobRequest
-    | services_pb2.ScaleServiceRequest
-    | services_pb2.RestartServiceRequest
-    | services_pb2.PromoteServiceRequest
-    | services_pb2.RollbackServiceRequest
-    | calendars_pb2.SetCalendarRequest
-    | calendars_pb2.DeleteCalendarRequest
-    | semaphores_pb2.SetSemaphoreRequest
-    | semaphores_pb2.DeleteSemaphoreRequest
-)
-_WriteRequest = (
-    _TenantRequest | runs_pb2.CancelRunRequest | runs_pb2.RetryRunRequest | runs_pb2.ApprovalRequest
-)
 
 
 class AsyncClient:
     """An async connection to a cluster, bound to one event loop. Fails over between servers.
 
     Without arguments, it finds the cluster in the same way as the CLI. `tenant` is the default tenant for
-    jobs. `timeout` limits each request, in seconds, including retries on other servers.
+    jobs. `timeout` limits each request, in seconds, including retries on other servers. Once any server
+    has answered, it does not limit waits, watches and logs, which reconnect until the caller stops them.
 
     Methods accept a run as a `Run`, an ID or a unique ID prefix. Writes accept any string as an
     `idempotency_key`: for one day, repeating a request with the same key returns the original response.
@@ -97,43 +96,103 @@ class AsyncClient:
         """
         with _writing(idempotency_key):
             request = await self._prepare_submit(spec)
-            reply = await self._write("Jobs/Submit", request, jobs_pb2.SubmitReply, idempotency_key)
+            reply = await self._write(stubs.Jobs.Submit, request, idempotency_key)
         return Applied(f"{request.tenant}/{request.job}", reply.version, reply.changed)
+
+    async def job(self, name: str) -> JobInfo:
+        """Returns a registered job (`NAME` or `TENANT/NAME`). Its `view` includes the spec."""
+        tenant, name = await self._split_name(name)
+        request = jobs_pb2.GetJobRequest(tenant=tenant, job=name, with_spec=True)
+        reply = await self._pool.call(stubs.Jobs.Get, request)
+        return JobInfo.from_view(reply.job)
+
+    async def jobs(
+        self, tenant: str | None = None, *, selector: str | None = None
+    ) -> AsyncGenerator[JobInfo, None]:
+        """Yields the tenant's jobs. `selector` matches labels."""
+        request = jobs_pb2.ListJobsRequest(tenant=tenant or await self._default_tenant(), selector=selector)
+        async for page in self._pool.pages(stubs.Jobs.List, request):
+            for view in page.jobs:
+                yield JobInfo.from_view(view)
+
+    async def pause_job(
+        self, name: str, *, until: datetime | None = None, note: str = "", idempotency_key: str | None = None
+    ) -> None:
+        """Pauses a job's schedule. Active runs continue. A naive `until` is in local time."""
+        with _writing(idempotency_key):
+            pause = jobs_pb2.Pause(note=note)
+            if until:
+                pause.until.FromDatetime(until.astimezone())
+
+            tenant, name = await self._split_name(name)
+            request = jobs_pb2.PauseJobRequest(tenant=tenant, job=name, pause=pause)
+            await self._write(stubs.Jobs.Pause, request, idempotency_key)
+
+    async def resume_job(self, name: str, *, idempotency_key: str | None = None) -> None:
+        """Resumes a paused or stopped job."""
+        with _writing(idempotency_key):
+            tenant, name = await self._split_name(name)
+            request = jobs_pb2.PauseJobRequest(tenant=tenant, job=name, resume=True)
+            await self._write(stubs.Jobs.Pause, request, idempotency_key)
+
+    async def stop_job(self, name: str, *, idempotency_key: str | None = None) -> None:
+        """Disables a job's schedule and cancels its active runs."""
+        with _writing(idempotency_key):
+            tenant, name = await self._split_name(name)
+            request = jobs_pb2.StopJobRequest(tenant=tenant, job=name)
+            await self._write(stubs.Jobs.Stop, request, idempotency_key)
+
+    async def delete_job(self, name: str, *, idempotency_key: str | None = None) -> None:
+        """Deletes a job that has no active runs."""
+        with _writing(idempotency_key):
+            tenant, name = await self._split_name(name)
+            request = jobs_pb2.DeleteJobRequest(tenant=tenant, job=name)
+            await self._write(stubs.Jobs.Delete, request, idempotency_key)
+
+    async def rollback_job(self, name: str, version: int, *, idempotency_key: str | None = None) -> Applied:
+        """Applies the spec of an earlier version as a new version."""
+        with _writing(idempotency_key):
+            tenant, name = await self._split_name(name)
+            request = jobs_pb2.RollbackJobRequest(tenant=tenant, job=name, version=version)
+            reply = await self._write(stubs.Jobs.Rollback, request, idempotency_key)
+        return Applied(f"{tenant}/{name}", reply.version, reply.changed)
 
     async def set_calendar(
         self,
         name: str,
         holidays: Iterable[date | str],
         *,
-        weekdays: Sequence[str] = ("mon", "tue", "wed", "thu", "fri"),
+        weekdays: Sequence[str] | None = None,
         idempotency_key: str | None = None,
     ) -> None:
-        """Creates or replaces a business calendar, and reschedules the jobs that use it."""
+        """Creates a business calendar or replaces its holidays, and reschedules the jobs that use it.
+
+        Without `weekdays`, a calendar keeps its working days, and a new one has `mon` to `fri`.
+        """
+        days = [enum_name(calendars_pb2.Weekday, day) for day in weekdays or ()]
         with _writing(idempotency_key):
             tenant, name = await self._split_name(name)
             request = calendars_pb2.SetCalendarRequest(
-                tenant=tenant, name=name, weekdays=weekdays, holidays=map(as_text, holidays)
+                tenant=tenant, name=name, weekdays=days, holidays=map(as_text, holidays)
             )
-            await self._write("Calendars/Set", request, calendars_pb2.SetCalendarReply, idempotency_key)
+            request.update_mask.paths.append("holidays" if weekdays is None else "*")
+            await self._write(stubs.Calendars.Set, request, idempotency_key)
 
     async def calendars(self) -> AsyncGenerator[Calendar, None]:
         """Yields the tenant's business calendars."""
         request = calendars_pb2.ListCalendarsRequest(tenant=await self._default_tenant())
-        while True:
-            page = await self._pool.call("Calendars/List", request, calendars_pb2.ListCalendarsReply)
+        async for page in self._pool.pages(stubs.Calendars.List, request):
             for view in page.calendars:
                 holidays = [date.fromisoformat(day) for day in view.holidays]
-                yield Calendar(view.tenant, view.name, list(view.weekdays), holidays)
-            if not page.next_page_token:
-                return
-            request.page_token = page.next_page_token
+                weekdays = [spell(calendars_pb2.Weekday, day) for day in view.weekdays]
+                yield Calendar(view.tenant, view.name, weekdays, holidays)
 
     async def delete_calendar(self, name: str, *, idempotency_key: str | None = None) -> None:
         """Deletes a business calendar that no job uses."""
         with _writing(idempotency_key):
             tenant, name = await self._split_name(name)
             request = calendars_pb2.DeleteCalendarRequest(tenant=tenant, name=name)
-            await self._write("Calendars/Delete", request, calendars_pb2.DeleteCalendarReply, idempotency_key)
+            await self._write(stubs.Calendars.Delete, request, idempotency_key)
 
     async def start(
         self,
@@ -166,7 +225,7 @@ class AsyncClient:
         Raises `TimeoutError` after `timeout` seconds, without cancelling the run.
         """
         try:
-            finished = await asyncio.wait_for(_runs.wait(self._pool.waiting_for_resume(), _id(run)), timeout)
+            finished = await asyncio.wait_for(_runs.wait(self._pool.reconnecting(), _id(run)), timeout)
         except TimeoutError:
             raise TimeoutError(f"run {_id(run)} is still active after {timeout} s") from None
         for step in finished.view.steps:
@@ -189,7 +248,7 @@ class AsyncClient:
 
         Once the run has started, raises only `RunFailed` or `OutcomeUnknown`.
         """
-        key = idempotency_key or secrets.token_hex(16)
+        key = idempotency_key or token_hex(16)
         with _writing(idempotency_key):
             run = await self._start(job, params, None, force, key)
         try:
@@ -213,13 +272,23 @@ class AsyncClient:
         """
         tenant, name = await self._split_name(job or "")
         request = runs_pb2.ListRunsRequest(tenant=tenant, job=name, active_only=active, selector=selector)
-        while True:
-            page = await self._pool.call("Runs/List", request, runs_pb2.ListRunsReply)
+        async for page in self._pool.pages(stubs.Runs.List, request):
             for view in page.runs:
                 yield Run.from_view(view)
-            if not page.next_page_token:
-                return
-            request.page_token = page.next_page_token
+
+    def watch(self, run: Run | str) -> AsyncGenerator[Run, None]:
+        """Yields a run now and whenever its `status` changes, until it finishes. May skip a brief status."""
+        return _runs.watch(self._pool.reconnecting(), _id(run))
+
+    async def watch_runs(self, job: str | None = None) -> AsyncGenerator[Run, None]:
+        """Yields the active runs of a job or of the tenant, and then each run whose `status` changes.
+
+        Never ends. If the servers no longer have the changes that it missed, it repeats the finished runs.
+        """
+        tenant, name = await self._split_name(job or "")
+        async with aclosing(_runs.watch_all(self._pool.reconnecting(), tenant, name)) as runs:
+            async for run in runs:
+                yield run
 
     async def tasks(self, run: Run | str, task: str | None = None) -> list[Task]:
         """Returns the tasks of a run, optionally only those named `task`."""
@@ -244,7 +313,7 @@ class AsyncClient:
         self, run: Run | str, task: str | None = None, *, follow: bool = False
     ) -> AsyncGenerator[LogLine, None]:
         """Yields the log lines of one task or all tasks. With `follow`, continues until the run finishes."""
-        pool = self._pool.waiting_for_resume() if follow else self._pool
+        pool = self._pool.reconnecting() if follow else self._pool
         return LogReader(pool, _id(run), task, follow).lines()
 
     async def cancel(
@@ -262,7 +331,7 @@ class AsyncClient:
         """
         request = runs_pb2.CancelRunRequest(run=_id(run), skip_finally=skip_finally, force=force)
         with _writing(idempotency_key):
-            await self._write("Runs/Cancel", request, runs_pb2.CancelRunReply, idempotency_key)
+            await self._write(stubs.Runs.Cancel, request, idempotency_key)
 
     async def retry(
         self, run: Run | str, *tasks: str, current: bool = False, idempotency_key: str | None = None
@@ -274,7 +343,15 @@ class AsyncClient:
         request = runs_pb2.RetryRunRequest(run=_id(run), current=current)
         getattr(request, "from").extend(tasks)
         with _writing(idempotency_key):
-            await self._write("Runs/Retry", request, runs_pb2.RetryRunReply, idempotency_key)
+            await self._write(stubs.Runs.Retry, request, idempotency_key)
+
+    async def mark_task(
+        self, run: Run | str, task: str, *, succeeded: bool, note: str, idempotency_key: str | None = None
+    ) -> None:
+        """Marks a task of a finished run as succeeded or failed, and resumes its downstream tasks."""
+        request = runs_pb2.MarkTaskRequest(run=_id(run), task=task, succeeded=succeeded, note=note)
+        with _writing(idempotency_key):
+            await self._write(stubs.Runs.MarkTask, request, idempotency_key)
 
     async def approve(
         self,
@@ -288,7 +365,7 @@ class AsyncClient:
         """Approves a task that is waiting for approval. An array also needs `index`."""
         request = runs_pb2.ApprovalRequest(run=_id(run), task=task, index=index, comment=comment)
         with _writing(idempotency_key):
-            await self._write("Runs/Approve", request, runs_pb2.ApprovalReply, idempotency_key)
+            await self._write(stubs.Runs.Approve, request, idempotency_key)
 
     async def reject(
         self,
@@ -302,7 +379,7 @@ class AsyncClient:
         """Rejects a task that is waiting for approval, which fails it. An array also needs `index`."""
         request = runs_pb2.ApprovalRequest(run=_id(run), task=task, index=index, comment=comment)
         with _writing(idempotency_key):
-            await self._write("Runs/Reject", request, runs_pb2.ApprovalReply, idempotency_key)
+            await self._write(stubs.Runs.Reject, request, idempotency_key)
 
     async def set_semaphore(self, name: str, permits: int, *, description: str | None = None) -> None:
         """Creates a semaphore (`NAME` or `TENANT/NAME`), or changes its number of permits."""
@@ -311,41 +388,34 @@ class AsyncClient:
             request = semaphores_pb2.SetSemaphoreRequest(
                 tenant=tenant, name=name, permits=permits, description=description
             )
-            await self._write("Semaphores/Set", request, semaphores_pb2.SetSemaphoreReply, None)
+            await self._write(stubs.Semaphores.Set, request, None)
 
     async def semaphores(self) -> list[semaphores_pb2.SemaphoreView]:
         """Returns the tenant's semaphores, with their holders."""
         tenant, _ = await self._split_name("")
         request = semaphores_pb2.ListSemaphoresRequest(tenant=tenant)
         views: list[semaphores_pb2.SemaphoreView] = []
-        while True:
-            page = await self._pool.call("Semaphores/List", request, semaphores_pb2.ListSemaphoresReply)
+        async for page in self._pool.pages(stubs.Semaphores.List, request):
             views.extend(page.semaphores)
-            if not page.next_page_token:
-                return views
-            request.page_token = page.next_page_token
+        return views
 
     async def delete_semaphore(self, name: str) -> None:
         """Deletes a semaphore that no job uses."""
         with _writing():
             tenant, name = await self._split_name(name)
             request = semaphores_pb2.DeleteSemaphoreRequest(tenant=tenant, name=name)
-            await self._write("Semaphores/Delete", request, semaphores_pb2.DeleteSemaphoreReply, None)
+            await self._write(stubs.Semaphores.Delete, request, None)
 
     async def service(self, name: str) -> Service:
         """Returns a service (`NAME` or `TENANT/NAME`) with its instances."""
-        return await self._get_service(name, None)
+        return await self._get_service(self._pool, name, None)
 
     async def services(self, *, selector: str | None = None) -> AsyncGenerator[Service, None]:
         """Yields the tenant's services, without their instances. `selector` matches labels."""
         request = services_pb2.ListServicesRequest(tenant=await self._default_tenant(), selector=selector)
-        while True:
-            page = await self._pool.call("Services/List", request, services_pb2.ListServicesReply)
+        async for page in self._pool.pages(stubs.Services.List, request):
             for view in page.services:
                 yield Service.from_view(view)
-            if not page.next_page_token:
-                return
-            request.page_token = page.next_page_token
 
     async def wait_for_service(self, change: Applied | str, *, timeout: float | None = None) -> Service:
         """Waits for an update to finish or to reach its canaries. Given a name, waits for the instances.
@@ -354,12 +424,16 @@ class AsyncClient:
         supersedes it. Raises `TimeoutError` after `timeout` seconds, without stopping the update.
         """
         name, version = (change.job, change.version) if isinstance(change, Applied) else (change, None)
+        pool = self._pool.reconnecting()
         async with asyncio.timeout(timeout):
-            while (service := await self._get_service(name, version)).view.outcome == "pending":
+            service = await self._get_service(pool, name, version)
+            while service.view.outcome == services_pb2.SERVICE_OUTCOME_PENDING:
                 await asyncio.sleep(_SERVICE_POLL_INTERVAL_S)
-        if service.view.outcome == "superseded":
+                service = await self._get_service(pool, name, version)
+
+        if service.view.outcome == services_pb2.SERVICE_OUTCOME_SUPERSEDED:
             raise Conflict(f"the update of {name} to version {version} was superseded by a later change")
-        if service.view.outcome != "succeeded":
+        if service.view.outcome != services_pb2.SERVICE_OUTCOME_SUCCEEDED:
             raise UpdateFailed(service)
         return service
 
@@ -368,14 +442,14 @@ class AsyncClient:
         with _writing():
             tenant, name = await self._split_name(name)
             request = services_pb2.ScaleServiceRequest(tenant=tenant, name=name, replicas=replicas)
-            await self._write("Services/Scale", request, services_pb2.ScaleServiceReply, None)
+            await self._write(stubs.Services.Scale, request, None)
 
     async def restart_service(self, name: str, index: int | None = None) -> None:
         """Replaces one instance or all of them, within the disruption budget."""
         with _writing():
             tenant, name = await self._split_name(name)
             request = services_pb2.RestartServiceRequest(tenant=tenant, name=name, instance=index)
-            await self._write("Services/Restart", request, services_pb2.RestartServiceReply, None)
+            await self._write(stubs.Services.Restart, request, None)
 
     async def promote_service(self, name: str) -> Applied:
         """Continues an update beyond its canaries or after a pause, and returns it."""
@@ -385,7 +459,7 @@ class AsyncClient:
             request = services_pb2.PromoteServiceRequest(
                 tenant=service.tenant, name=service.name, version=version
             )
-            await self._write("Services/Promote", request, services_pb2.PromoteServiceReply, None)
+            await self._write(stubs.Services.Promote, request, None)
         return Applied(f"{service.tenant}/{service.name}", version, False)
 
     async def rollback_service(self, name: str, version: int | None = None) -> Applied:
@@ -395,7 +469,7 @@ class AsyncClient:
             request = services_pb2.RollbackServiceRequest(
                 tenant=service.tenant, name=service.name, version=version
             )
-            reply = await self._write("Services/Rollback", request, services_pb2.RollbackServiceReply, None)
+            reply = await self._write(stubs.Services.Rollback, request, None)
         return Applied(f"{service.tenant}/{service.name}", reply.version, reply.version != service.version)
 
     async def stop_service(self, name: str) -> None:
@@ -403,7 +477,7 @@ class AsyncClient:
         with _writing():
             service = await self.service(name)
             request = jobs_pb2.StopJobRequest(tenant=service.tenant, job=service.name)
-            await self._write("Jobs/Stop", request, jobs_pb2.StopJobReply, None)
+            await self._write(stubs.Jobs.Stop, request, None)
 
     async def delete_service(self, name: str, *, timeout: float | None = None) -> None:
         """Stops a service, waits for its instances to exit, and deletes it. Its volumes are kept."""
@@ -411,12 +485,228 @@ class AsyncClient:
             await self.stop_service(name)
             service = await self.wait_for_service(name, timeout=timeout)
             request = jobs_pb2.DeleteJobRequest(tenant=service.tenant, job=service.name)
-            await self._write("Jobs/Delete", request, jobs_pb2.DeleteJobReply, None)
+            await self._write(stubs.Jobs.Delete, request, None)
 
-    async def _get_service(self, name: str, awaited_version: int | None) -> Service:
+    async def apply_tenant(
+        self,
+        name: str,
+        *,
+        parent: str | None = None,
+        weight: float | None = None,
+        guarantee: Amounts | None = None,
+        limit: Amounts | None = None,
+        borrowing_limit: Amounts | None = None,
+        lending_limit: Amounts | None = None,
+        max_running: int | None = None,
+        max_queued: int | None = None,
+        submissions_per_second: int | None = None,
+        memory_overcommit: bool | None = None,
+        notify: Sequence[notify_pb2.Notify] = (),
+        clear: Sequence[str] = (),
+        replace: bool = False,
+        force: bool = False,
+        idempotency_key: str | None = None,
+    ) -> None:
+        """Creates a tenant, or changes the given settings and resources and keeps the others.
+
+        Amounts are written as in a spec: `limit={"cpu": 4, "memory": "8Gi"}`. `clear` resets settings or
+        single resources, such as `max_running` or `limit.memory`. `replace` resets all that are not given.
+        `force` allows limits below the current usage, and guarantees above the cluster's capacity.
+        """
+        spec = tenants_pb2.TenantSpec(
+            name=name,
+            parent=parent,
+            weight=weight,
+            guarantee=encode_amounts(guarantee),
+            limit=encode_amounts(limit),
+            borrowing_limit=encode_amounts(borrowing_limit),
+            lending_limit=encode_amounts(lending_limit),
+            max_running=max_running,
+            max_queued=max_queued,
+            submissions_per_second=submissions_per_second,
+            memory_overcommit=memory_overcommit,
+            notify=notify,
+        )
+
+        request = tenants_pb2.ApplyTenantsRequest(tenants=[spec], force=force)
+        if replace:
+            request.update_mask.paths.append("*")
+        elif clear:
+            request.update_mask.paths.extend([*_present_paths(spec), *clear])
+
+        with _writing(idempotency_key):
+            await self._write(stubs.Tenants.Apply, request, idempotency_key)
+
+    async def tenant(self, name: str | None = None) -> Tenant:
+        """Returns a tenant, by default the client's."""
+        request = tenants_pb2.GetTenantRequest(name=name or await self._default_tenant())
+        reply = await self._pool.call(stubs.Tenants.Get, request)
+        return Tenant.from_view(reply.tenant)
+
+    async def tenants(self) -> AsyncGenerator[Tenant, None]:
+        """Yields the tenants that the caller can see."""
+        request = tenants_pb2.ListTenantsRequest()
+        async for page in self._pool.pages(stubs.Tenants.List, request):
+            for view in page.tenants:
+                yield Tenant.from_view(view)
+
+    async def delete_tenant(self, name: str, *, idempotency_key: str | None = None) -> None:
+        """Deletes a tenant that has no children, jobs, volumes, secrets or tokens."""
+        request = tenants_pb2.DeleteTenantRequest(name=name)
+        with _writing(idempotency_key):
+            await self._write(stubs.Tenants.Delete, request, idempotency_key)
+
+    async def usage(self, tenant: str | None = None, *, days: int = 7) -> AsyncGenerator[Usage, None]:
+        """Yields the usage of a tenant, or of all visible ones, over up to 35 UTC days including today."""
+        request = tenants_pb2.TenantUsageRequest(tenant=tenant, days=days)
+        async for page in self._pool.pages(stubs.Tenants.Usage, request):
+            for view in page.tenants:
+                yield Usage.from_view(view)
+
+    async def create_token(self, name: str, role: str, *, lifetime: timedelta | None = None) -> str:
+        """Creates a token, and returns it. The servers store only its hash.
+
+        `name` is `TENANT/NAME`, or `NAME` for a cluster-wide token. `role` is `viewer`, `submitter`, `admin`
+        or `operator`. After `OutcomeUnknown`, revoke the token and create it again.
+        """
+        tenant, _, short_name = name.rpartition("/")
+        secret = f"berth_{token_hex(32)}"
+        request = tokens_pb2.CreateTokenRequest(
+            tenant=tenant,
+            name=short_name,
+            role=enum_name(Role, role),
+            hash=hashlib.sha256(secret.encode()).digest()[:16],
+        )
+        if lifetime is not None:
+            request.lifetime.FromTimedelta(lifetime)
+
+        try:
+            with _writing():
+                reply = await self._write(stubs.Tokens.Create, request, None)
+        except OutcomeUnknown as error:
+            raise OutcomeUnknown(f"the token `{name}` may exist; revoke it and create it again") from error
+        return f"{secret}.{reply.ca_fingerprint}" if reply.ca_fingerprint else secret
+
+    async def tokens(self, tenant: str | None = None) -> AsyncGenerator[TokenInfo, None]:
+        """Yields the tokens of a tenant, or all that the caller can see."""
+        request = tokens_pb2.ListTokensRequest(tenant=tenant)
+        async for page in self._pool.pages(stubs.Tokens.List, request):
+            for view in page.tokens:
+                yield TokenInfo.from_view(view)
+
+    async def revoke_token(
+        self, name: str, *, keep_created: bool = False, idempotency_key: str | None = None
+    ) -> list[str]:
+        """Revokes a token and, without `keep_created`, those created with it, whose names it returns."""
+        tenant, _, name = name.rpartition("/")
+        request = tokens_pb2.RevokeTokenRequest(tenant=tenant, name=name, keep_created=keep_created)
+        with _writing(idempotency_key):
+            reply = await self._write(stubs.Tokens.Revoke, request, idempotency_key)
+        return list(reply.also_revoked)
+
+    async def set_secret(
+        self, name: str, value: str, *, tenant: str | None = None, idempotency_key: str | None = None
+    ) -> None:
+        """Creates or replaces a secret. A slash is part of the name, as in `db/password`."""
+        with _writing(idempotency_key):
+            tenant = tenant or await self._default_tenant()
+            request = secrets_pb2.SetSecretRequest(tenant=tenant, name=name, value=value)
+            await self._write(stubs.Secrets.Set, request, idempotency_key)
+
+    async def secrets(self, tenant: str | None = None) -> AsyncGenerator[SecretInfo, None]:
+        """Yields the tenant's secrets, without their values."""
+        request = secrets_pb2.ListSecretsRequest(tenant=tenant or await self._default_tenant())
+        async for page in self._pool.pages(stubs.Secrets.List, request):
+            for view in page.secrets:
+                yield SecretInfo.from_view(view)
+
+    async def delete_secret(
+        self, name: str, *, tenant: str | None = None, force: bool = False, idempotency_key: str | None = None
+    ) -> None:
+        """Deletes a secret. If jobs use it, that requires `force`."""
+        with _writing(idempotency_key):
+            tenant = tenant or await self._default_tenant()
+            request = secrets_pb2.DeleteSecretRequest(tenant=tenant, name=name, force=force)
+            await self._write(stubs.Secrets.Delete, request, idempotency_key)
+
+    async def node(self, name: str) -> Node:
+        """Returns a node."""
+        reply = await self._pool.call(stubs.Nodes.Get, nodes_pb2.GetNodeRequest(name=name))
+        return Node.from_view(reply.node)
+
+    async def nodes(self) -> AsyncGenerator[Node, None]:
+        """Yields all nodes."""
+        request = nodes_pb2.ListNodesRequest()
+        async for page in self._pool.pages(stubs.Nodes.List, request):
+            for view in page.nodes:
+                yield Node.from_view(view)
+
+    async def drain_node(
+        self,
+        name: str,
+        *,
+        stop_after: timedelta | None = None,
+        force: bool = False,
+        idempotency_key: str | None = None,
+    ) -> None:
+        """Starts to drain a node. Its tasks may finish, or are stopped after `stop_after`.
+
+        `force` kills them without their `stop_grace`: after `stop_after`, or else immediately.
+        """
+        request = nodes_pb2.DrainNodeRequest(name=name, force=force)
+        if stop_after is not None:
+            request.stop_after.FromTimedelta(stop_after)
+
+        with _writing(idempotency_key):
+            await self._write(stubs.Nodes.Drain, request, idempotency_key)
+
+    async def undrain_node(self, name: str, *, idempotency_key: str | None = None) -> None:
+        """Lets a node accept tasks again."""
+        request = nodes_pb2.UndrainNodeRequest(name=name)
+        with _writing(idempotency_key):
+            await self._write(stubs.Nodes.Undrain, request, idempotency_key)
+
+    async def remove_node(self, name: str, *, dead: bool = False, idempotency_key: str | None = None) -> None:
+        """Removes an empty node that is lost or drained. `dead` declares that its host runs nothing."""
+        request = nodes_pb2.RemoveNodeRequest(name=name, dead=dead)
+        with _writing(idempotency_key):
+            await self._write(stubs.Nodes.Remove, request, idempotency_key)
+
+    async def call(
+        self, method: UnaryMethod[Request, Reply], request: Request, *, idempotency_key: str | None = None
+    ) -> Reply:
+        """Calls any method of `berth.v1.stubs`, with failover. Adds an idempotency key if there is none.
+
+        An unset tenant has the API's default, not the client's. The few writes whose requests have no
+        `idempotency_key`, such as `Keys.RotateAuthority`, are retried like reads. They may be applied twice,
+        or despite `Unavailable`.
+        """
+        own_key: bytes | None = getattr(request, "idempotency_key", None)
+        if own_key is None:
+            if idempotency_key:
+                raise Invalid(f"{method.name} takes no idempotency key")
+            return await self._pool.call(method, request)
+
+        if own_key:
+            with _writing(own_key.hex()):
+                return await self._pool.call(method, request, own_key.hex())
+
+        with _writing(idempotency_key):
+            return await self._write(method, request, idempotency_key)
+
+    def stream(
+        self, method: StreamingMethod[Request, Reply], request: Request
+    ) -> AsyncGenerator[Reply, None]:
+        """Yields the responses of a streaming method of `berth.v1.stubs`.
+
+        Unlike `logs` and `watch`, it cannot resume, so it raises `Unavailable` if the stream breaks.
+        """
+        return self._pool.stream_once(method, request)
+
+    async def _get_service(self, pool: Pool, name: str, awaited_version: int | None) -> Service:
         tenant, name = await self._split_name(name)
         request = services_pb2.GetServiceRequest(tenant=tenant, name=name, awaited_version=awaited_version)
-        reply = await self._pool.call("Services/Get", request, services_pb2.GetServiceReply)
+        reply = await pool.call(stubs.Services.Get, request)
         return Service.from_view(reply.service)
 
     async def _start(
@@ -435,7 +725,7 @@ class AsyncClient:
         if as_of:
             request.as_of = as_of if isinstance(as_of, str) else as_of.isoformat()
 
-        reply = await self._write("Jobs/Submit", request, jobs_pb2.SubmitReply, idempotency_key)
+        reply = await self._write(stubs.Jobs.Submit, request, idempotency_key)
         for note in reply.date_notes:
             warnings.warn_explicit(note, UserWarning, request.job, 0)
         if reply.triggers_inactive:
@@ -443,19 +733,20 @@ class AsyncClient:
         return reply.run
 
     async def _write(
-        self, method: str, request: _WriteRequest, reply: type[Reply], idempotency_key: str | None
+        self, method: UnaryMethod[Request, Reply], request: Request, idempotency_key: str | None
     ) -> Reply:
-        key = idempotency_key or secrets.token_hex(16)
+        key = idempotency_key or token_hex(16)
         # Users choose keys such as "nightly", so scope them to avoid collisions between tenants or runs.
-        scope = request.tenant if isinstance(request, _TenantRequest) else f"{method}/{request.run}"
-        request.idempotency_key = hashlib.sha256(f"{scope}/{key}".encode()).digest()[:16]
-        return await self._pool.call(method, request, reply, key)
+        run = getattr(request, "run", "")
+        scope = f"{method.name}/{run}" if run else getattr(request, "tenant", "")
+
+        keyed: Any = copy.deepcopy(request)
+        keyed.idempotency_key = hashlib.sha256(f"{scope}/{key}".encode()).digest()[:16]
+        return await self._pool.call(method, keyed, key)
 
     async def _default_tenant(self) -> str:
         if not self._tenant:
-            caller = await self._pool.call(
-                "Tokens/WhoAmI", tokens_pb2.WhoAmIRequest(), tokens_pb2.WhoAmIReply
-            )
+            caller = await self._pool.call(stubs.Tokens.WhoAmI, tokens_pb2.WhoAmIRequest())
             self._tenant = caller.tenant or "default"
         return self._tenant
 
@@ -488,11 +779,11 @@ class AsyncClient:
         text = jobs_pb2.ParseRequest(
             text=resolved_text(spec), name=spec.name, tenant=await self._default_tenant()
         )
-        parsed = await self._pool.call("Jobs/Parse", text, jobs_pb2.ParseReply)
+        parsed = await self._pool.call(stubs.Jobs.Parse, text)
         if not parsed.HasField("spec"):
             raise Invalid(parsed.report, violations=errors_among(parsed.violations))
         request = jobs_pb2.ValidateRequest(spec=parsed.spec)
-        violations = (await self._pool.call("Jobs/Validate", request, jobs_pb2.ValidateReply)).violations
+        violations = (await self._pool.call(stubs.Jobs.Validate, request)).violations
         report = "\n".join("; ".join(filter(None, [f"{v.path}: {v.message}", v.help])) for v in violations)
         if any(v.severity == SEVERITY_ERROR for v in violations):
             raise Invalid(report, violations=errors_among(violations))
@@ -520,6 +811,15 @@ def _writing(key: str | None = None) -> Iterator[None]:
         # An earlier call may have sent the same key, so only a leader can say that it had no effect.
         message = f"the request may have been applied earlier; retry with idempotency_key={key!r}\n{error}"
         raise OutcomeUnknown(message, key) from error
+
+
+def _present_paths(spec: tenants_pb2.TenantSpec) -> Iterator[str]:
+    """Yields the update mask's paths for the fields and map keys that are set."""
+    for field, value in spec.ListFields():
+        if isinstance(value, Mapping):
+            yield from (f"{field.name}.{key}" for key in value)
+        else:
+            yield field.name
 
 
 def _id(run: Run | str) -> str:

@@ -12,6 +12,7 @@ from . import _runs
 from ._errors import LogsUnavailable, NotFound
 from ._pool import Pool
 from .v1 import logs_pb2 as wire
+from .v1 import stubs
 from .v1.runs_pb2 import TASK_STATE_ENDED
 
 _ATTEMPTS_MAX = 32
@@ -93,10 +94,12 @@ class LogReader:
         delay_s = _POLL_INTERVAL_S
         while True:
             run = await _runs.get(self._pool, self._run)
+            # A read that has begun outlasts an outage, even without `follow`.
+            self._pool = self._pool.reconnecting()
             async for task in _runs.tasks(self._pool, run.id, self._task, with_outputs=False):
                 for attempt in task.attempts:
                     line = LogLine(task.name, task.index if task.array else None, attempt.number, "berth", "")
-                    if (run.view.compacted or attempt.HasField("started_ms")) and line not in seen:
+                    if (run.view.compacted or attempt.HasField("started_at")) and line not in seen:
                         seen.add(line)
                         delay_s = _POLL_INTERVAL_S
                         yield line
@@ -136,7 +139,7 @@ class LogReader:
         while True:
             started = monotonic()
             try:
-                async with aclosing(self._pool.stream("Logs/Read", request, wire.LogChunk)) as chunks:
+                async with aclosing(self._pool.stream(stubs.Logs.Read, request)) as chunks:
                     async for chunk in chunks:
                         request.offset = chunk.offset + len(chunk.data) + chunk.gap_bytes
                         if chunk.gap_bytes == _UNKNOWN_GAP:
@@ -161,5 +164,5 @@ class LogReader:
     async def _is_running(self, source: LogLine) -> bool:
         async for task in _runs.tasks(self._pool, self._run, source.task, with_outputs=False):
             if task.index == (source.index or 0) and task.state != TASK_STATE_ENDED:
-                return any(a.number == source.attempt and not a.HasField("ended_ms") for a in task.attempts)
+                return any(a.number == source.attempt and not a.HasField("ended_at") for a in task.attempts)
         return False

@@ -10,7 +10,7 @@ from . import _blobs, _dependencies
 from ._dependencies import Declaration, DependencyError
 from ._errors import Invalid, NotFound, SpecWarning
 from ._pool import Pool
-from .v1 import jobs_pb2
+from .v1 import jobs_pb2, stubs
 from .v1.job_spec_pb2 import JobSpec
 
 
@@ -21,7 +21,7 @@ async def resolve(pool: Pool, spec: JobSpec, root: Path | None) -> dict[str, str
     upload = ""
     with suppress(NotFound):
         request = jobs_pb2.GetJobRequest(tenant=spec.tenant, job=spec.name, with_spec=True)
-        upload = (await pool.call("Jobs/Get", request, jobs_pb2.GetJobReply)).job.spec.upload
+        upload = (await pool.call(stubs.Jobs.Get, request)).job.spec.upload
     for path, declaration in declarations.items() if upload else ():
         with suppress(NotFound):
             previous = await _blobs.read_uploaded_file(pool, upload, path)

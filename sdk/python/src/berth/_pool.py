@@ -2,33 +2,46 @@
 
 import asyncio
 import copy
+import logging
+import random
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from dataclasses import dataclass
 from time import monotonic
-from typing import TypeVar
+from typing import Any
 
-from google.protobuf.message import Message
 from grpclib.client import Stream
 from grpclib.const import Cardinality
 from grpclib.exceptions import GRPCError, StreamTerminatedError
 from h2.exceptions import H2Error
 
 from ._config import Config
-from ._errors import ConfigError
+from ._errors import ConfigError, Internal, Unavailable
+from ._method import Method, Reply, Request, StreamingMethod, UnaryMethod
 from ._retry import RetryState, TransportError, resume_delay_s
 from ._server import Server
 from ._tls import Token
 
-Reply = TypeVar("Reply", bound=Message)
+_log = logging.getLogger("berth")
 
 _CONNECT_TIMEOUT_S = 2.0
 _RESPONSE_TIMEOUT_S = 5.0
+_RECONNECT_DELAY_S = 1.0
 _EPOCH_HEADER = "berth-epoch"
 """A restored cluster sets this header. Clients echo it, which fences servers from before the restore."""
 
 
 class _StreamIdle(Exception):
     """A stream was idle for too long. Reopening it reveals whether the server has hung."""
+
+
+@dataclass
+class _Contact:
+    """What a pool and its copies know about the cluster."""
+
+    preferred: str
+    has_answered: bool = False
+    is_lost: bool = False
 
 
 class Pool:
@@ -39,68 +52,122 @@ class Pool:
         servers = [Server(address, self._token) for address in config.servers]
         self._servers = {server.address: server for server in servers}
         self._configured = list(self._servers)
-        self._preferred = servers[0].address
+        self._contact = _Contact(servers[0].address)
         # A hung server must not use up the whole timeout.
         self._attempt_timeout_s = min(_RESPONSE_TIMEOUT_S, timeout_s / min(len(servers), 3))
-        self._waits_for_resume = False
+        self._reconnects = False
 
-    def waiting_for_resume(self) -> "Pool":
-        """Returns a pool with the same connections, whose requests wait for a restored cluster to resume."""
+    def reconnecting(self) -> "Pool":
+        """Returns a pool with the same connections, for waits and streams.
+
+        Once any server has answered, its reads outlast outages. They also wait for a restored cluster to
+        resume.
+        """
         pool = copy.copy(self)
-        pool._waits_for_resume = True
+        pool._reconnects = True
         return pool
 
-    async def call(self, method: str, request: Message, reply: type[Reply], key: str | None = None) -> Reply:
+    async def call(
+        self, method: UnaryMethod[Request, Reply], request: Request, key: str | None = None
+    ) -> Reply:
         """Retries until a server responds. Writes must have an idempotency `key`."""
-        async with aclosing(self._request(method, request, reply, key, streaming=False)) as replies:
-            return await anext(replies)
+        async with aclosing(self._request(method, request, key, resumable=False)) as replies:
+            async for reply in replies:
+                return reply
+        raise Internal(f"the response to {method.name} has no message")
 
-    def stream(self, method: str, request: Message, reply: type[Reply]) -> AsyncGenerator[Reply, None]:
+    async def pages(self, method: UnaryMethod[Any, Reply], request: Any) -> AsyncGenerator[Reply, None]:
+        """Yields all pages of a list."""
+        while True:
+            page: Any = await self.call(method, request)
+            yield page
+            if not page.next_page_token:
+                return
+            request.page_token = page.next_page_token
+
+    def stream(
+        self, method: StreamingMethod[Request, Reply], request: Request
+    ) -> AsyncGenerator[Reply, None]:
         """Yields responses until the caller stops. The caller updates `request` with the resume position."""
-        return self._request(method, request, reply, None, streaming=True)
+        return self._request(method, request, None, resumable=True)
+
+    def stream_once(
+        self, method: StreamingMethod[Request, Reply], request: Request
+    ) -> AsyncGenerator[Reply, None]:
+        """Yields responses until the server ends the stream. Fails over only before the first one."""
+        return self._request(method, request, None, resumable=False)
 
     def close(self) -> None:
         for server in self._servers.values():
             server.close()
 
     async def _request(
-        self, method: str, request: Message, reply: type[Reply], key: str | None, *, streaming: bool
+        self, method: Method[Request, Reply], request: Request, key: str | None, *, resumable: bool
     ) -> AsyncGenerator[Reply, None]:
-        address, retry = self._preferred, RetryState(self._configured, key)
+        address, retry = self._contact.preferred, RetryState(self._configured, key)
         # A stream's deadline is reset after each message.
         deadline = monotonic() + self.timeout_s
+        can_repeat = True
+
         while True:
             limit_s = min(self._attempt_timeout_s, deadline - monotonic())
             try:
-                async with aclosing(
-                    self._attempt(address, method, request, reply, limit_s, streaming)
-                ) as replies:
+                async with aclosing(self._attempt(address, method, request, limit_s, resumable)) as replies:
                     async for message in replies:
                         yield message
+                        can_repeat = resumable
                         deadline = monotonic() + self.timeout_s
+                if not resumable:
+                    return
                 raise TransportError("the server closed the stream", sent=True)
             except _StreamIdle:
                 deadline = monotonic() + self.timeout_s
             except (TransportError, GRPCError) as failure:
-                if self._waits_for_resume and (delay_s := resume_delay_s(failure)):
+                if isinstance(failure, GRPCError) and failure.details is not None:
+                    self._contact.has_answered = True
+
+                if self._reconnects and (delay_s := resume_delay_s(failure)):
                     await asyncio.sleep(delay_s)
                     # The deadline limits outages, and this server has responded.
                     deadline = monotonic() + self.timeout_s
                     continue
-                next_attempt = retry.on_failure(address, failure, deadline - monotonic())
-                address = next_attempt.address
-                await asyncio.sleep(next_attempt.delay_s)
+
+                remaining_s = deadline - monotonic() if can_repeat else 0
+                try:
+                    next_attempt = retry.on_failure(address, failure, remaining_s)
+                except Unavailable as outage:
+                    if key or not (self._reconnects and self._contact.has_answered):
+                        raise
+                    await self._pause_for(outage)
+                    # Hung servers at the start of the list must not use up every deadline.
+                    addresses = random.sample(self._configured, len(self._configured))
+                    address, retry = addresses[0], RetryState(addresses, key)
+                    deadline = monotonic() + self.timeout_s
+                else:
+                    address = next_attempt.address
+                    await asyncio.sleep(next_attempt.delay_s)
+
+    async def _pause_for(self, outage: Unavailable) -> None:
+        if not self._contact.is_lost:
+            self._contact.is_lost = True
+            _log.warning("lost contact with the cluster; still waiting: %s", outage)
+        await asyncio.sleep(min(_RECONNECT_DELAY_S, self.timeout_s))
 
     async def _attempt(
-        self, address: str, method: str, request: Message, reply: type[Reply], limit_s: float, streaming: bool
+        self, address: str, method: Method[Request, Reply], request: Request, limit_s: float, resumable: bool
     ) -> AsyncGenerator[Reply, None]:
+        streaming = isinstance(method, StreamingMethod)
         now, sent = asyncio.get_running_loop().time(), False
         connect_by, respond_by = now + min(_CONNECT_TIMEOUT_S, limit_s), now + limit_s
         try:
             async with asyncio.timeout_at(connect_by):
                 channel = await self._server(address).channel()
             async with channel.request(
-                f"/berth.v1.{method}", Cardinality.UNARY_STREAM, type(request), reply, metadata=self._headers
+                f"/berth.v1.{method.name}",
+                Cardinality.UNARY_STREAM,
+                method.request,
+                method.reply,
+                metadata=self._headers,
             ) as call:
                 async with asyncio.timeout_at(connect_by) as limit:
                     await call.send_request()
@@ -109,10 +176,11 @@ class Pool:
                     await call.send_message(request, end=True)
                     await call.recv_initial_metadata()
                     messages = [] if streaming else [message async for message in call]
-                self._preferred = address
+                self._contact.preferred = address
+                self._contact.has_answered, self._contact.is_lost = True, False
                 if call.initial_metadata and _EPOCH_HEADER in call.initial_metadata:
                     self._headers[_EPOCH_HEADER] = str(call.initial_metadata[_EPOCH_HEADER])
-                while streaming and (message := await self._next(call)):
+                while streaming and (message := await self._next(call, resumable)):
                     yield message
             for message in messages:
                 yield message
@@ -126,7 +194,10 @@ class Pool:
         except (OSError, StreamTerminatedError, H2Error, ConfigError) as error:
             raise TransportError(str(error) or "connection lost", sent=sent) from None
 
-    async def _next(self, call: Stream[Message, Reply]) -> Reply | None:
+    async def _next(self, call: Stream[Request, Reply], resumable: bool) -> Reply | None:
+        if not resumable:
+            return await call.recv_message()
+
         try:
             async with asyncio.timeout(min(_RESPONSE_TIMEOUT_S, self.timeout_s / 3)):
                 return await call.recv_message()

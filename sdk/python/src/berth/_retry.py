@@ -38,7 +38,7 @@ def resume_delay_s(failure: TransportError | GRPCError) -> float | None:
     """Returns when to ask again, if the resume of a restored cluster may recover the missing object."""
     detail = failure.details if isinstance(failure, GRPCError) else None
     if isinstance(detail, wire.ErrorDetail) and detail.error == wire.ERROR_CODE_AWAITING_RESUME:
-        return detail.retry_after_ms / 1000 or _BACKOFF_MAX_S
+        return detail.retry_after.ToTimedelta().total_seconds() or _BACKOFF_MAX_S
     return None
 
 
@@ -86,7 +86,7 @@ class RetryState:
             return self._next_server(address, detail.leader_address.removeprefix("http://"))
         if detail.error == wire.ERROR_CODE_OVERLOADED:
             self._code = "E903"
-            return NextAttempt(address, detail.retry_after_ms / 1000 or _BACKOFF_MAX_S)
+            return NextAttempt(address, detail.retry_after.ToTimedelta().total_seconds() or _BACKOFF_MAX_S)
         error = from_detail(detail)
         # These come from a bug or from a check before the Raft log, so an earlier attempt may have applied.
         if isinstance(error, Full | Internal) and self._key and self._maybe_applied:

@@ -1,12 +1,13 @@
 """Reads runs and their tasks."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
 
 from ._pool import Pool
-from ._views import Run
+from ._views import Run, Status
 from .v1 import runs_pb2 as wire
+from .v1 import stubs
 
 PAGE_SIZE = 1000
 _POLL_INTERVAL_S = 5.0
@@ -15,37 +16,78 @@ _LAG_S = 0.05
 
 
 async def get(pool: Pool, run: str) -> Run:
-    return Run.from_view((await pool.call("Runs/Get", wire.GetRunRequest(run=run), wire.GetRunReply)).run)
+    return Run.from_view((await pool.call(stubs.Runs.Get, wire.GetRunRequest(run=run))).run)
 
 
 async def tasks(
     pool: Pool, run: str, task: str | None, *, with_outputs: bool
 ) -> AsyncIterator[wire.TaskView]:
     request = wire.ListTasksRequest(run=run, task=task, with_outputs=with_outputs, page_size=PAGE_SIZE)
-    while True:
-        page = await pool.call("Runs/ListTasks", request, wire.ListTasksReply)
+    async for page in pool.pages(stubs.Runs.ListTasks, request):
         for view in page.tasks:
             yield view
-        if not page.next_page_token:
-            return
-        request.page_token = page.next_page_token
 
 
 async def wait(pool: Pool, run: str) -> Run:
     """Waits for a run to finish."""
-    while not (current := await get(pool, run)).ended:
-        run = current.id
+    changes = [change async for change in watch(pool, run)]
+    return changes[-1]
+
+
+async def watch(pool: Pool, run: str) -> AsyncGenerator[Run, None]:
+    """Yields a run now and whenever its status has changed, until it finishes."""
+    current = await get(pool, run)
+    yield current
+
+    while not current.ended:
         with suppress(TimeoutError):
-            await asyncio.wait_for(_watch(pool, run), _POLL_INTERVAL_S)
-    return current
+            await asyncio.wait_for(_possible_change(pool, current), _POLL_INTERVAL_S)
+        previous, current = current, await get(pool, current.id)
+        if current.status != previous.status:
+            yield current
 
 
-async def _watch(pool: Pool, run: str) -> None:
-    request = wire.WatchRunsRequest(run=run)
-    async with aclosing(pool.stream("Runs/Watch", request, wire.WatchRunsReply)) as changes:
+async def _possible_change(pool: Pool, run: Run) -> None:
+    async with aclosing(pool.stream(stubs.Runs.Watch, wire.WatchRunsRequest(run=run.id))) as changes:
         async for change in changes:
             if change.event.kind == wire.RunEvent.KIND_RUN_ENDED:
                 return
-            if change.snapshot.run.state == wire.RUN_STATE_ENDED:
-                # This server may not have seen the run's retry yet.
+            # The start of a run has no event of its own, but it changes a step.
+            if run.status == "waiting" and change.event.HasField("step"):
+                return
+            if change.HasField("snapshot") and Run.from_view(change.snapshot.run).status != run.status:
+                # This server may be behind, and may not have seen the run's retry yet.
                 return await asyncio.sleep(_LAG_S)
+
+
+async def watch_all(pool: Pool, tenant: str, job: str) -> AsyncGenerator[Run, None]:
+    """Yields the active runs, and then each run whose status has changed."""
+    request = wire.WatchRunsRequest(tenant=tenant, job=job)
+    active: dict[str, Status] = {}
+
+    async with aclosing(pool.stream(stubs.Runs.Watch, request)) as changes:
+        async for change in changes:
+            if change.HasField("mark"):
+                request.after.CopyFrom(change.mark.as_of)
+            elif change.HasField("event"):
+                request.after.CopyFrom(change.event.id)
+
+            if change.HasField("snapshot"):
+                run = Run.from_view(change.snapshot.run)
+                # Snapshots also follow a gap, in which any of the runs may have finished.
+                reports_end = request.HasField("after") or run.id in active
+            elif change.event.HasField("run_view"):
+                run = Run.from_view(change.event.run_view)
+                reports_end = change.event.kind == wire.RunEvent.KIND_RUN_ENDED
+            elif active.get(change.event.run) == "waiting":
+                run = await get(pool, change.event.run)
+                reports_end = False
+            else:
+                continue
+
+            if run.ended and reports_end:
+                active.pop(run.id, None)
+                yield run
+            elif not run.ended and active.get(run.id) != run.status:
+                active[run.id] = run.status
+                yield run

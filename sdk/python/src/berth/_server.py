@@ -9,6 +9,7 @@ from grpclib.client import Channel
 from grpclib.config import Configuration
 from grpclib.const import Status
 from grpclib.encoding.base import StatusDetailsCodecBase
+from grpclib.encoding.proto import ProtoStatusDetailsCodec
 
 from ._errors import ConfigError
 from ._tls import SERVER_NAME, Token, pinned_context
@@ -23,13 +24,14 @@ _SETTINGS = Configuration(
 
 
 class ErrorDetailCodec(StatusDetailsCodecBase):
-    """Encodes gRPC status details as a single `ErrorDetail`."""
+    """Packs and unpacks the `ErrorDetail` of a `google.rpc.Status`. The error of a proxy has none."""
 
     def encode(self, status: Status, message: str | None, details: ErrorDetail) -> bytes:
-        return details.SerializeToString()
+        return ProtoStatusDetailsCodec().encode(status, message, [details])
 
-    def decode(self, status: Status, message: str | None, data: bytes) -> ErrorDetail:
-        return ErrorDetail.FromString(data)
+    def decode(self, status: Status, message: str | None, data: bytes) -> ErrorDetail | None:
+        details = ProtoStatusDetailsCodec().decode(status, message, data)
+        return next((detail for detail in details if isinstance(detail, ErrorDetail)), None)
 
 
 class Server:

@@ -7,6 +7,7 @@ from typing import Concatenate, ParamSpec, Self, TypeVar
 
 from ._client import AsyncClient
 from ._loop import LoopThread
+from ._method import Reply, Request, StreamingMethod, UnaryMethod
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -88,3 +89,40 @@ class Client:
     rollback_service = _wrap_coroutine(AsyncClient.rollback_service)
     stop_service = _wrap_coroutine(AsyncClient.stop_service)
     delete_service = _wrap_coroutine(AsyncClient.delete_service)
+    watch = _wrap_generator(AsyncClient.watch)
+    watch_runs = _wrap_generator(AsyncClient.watch_runs)
+    mark_task = _wrap_coroutine(AsyncClient.mark_task)
+    job = _wrap_coroutine(AsyncClient.job)
+    jobs = _wrap_generator(AsyncClient.jobs)
+    pause_job = _wrap_coroutine(AsyncClient.pause_job)
+    resume_job = _wrap_coroutine(AsyncClient.resume_job)
+    stop_job = _wrap_coroutine(AsyncClient.stop_job)
+    delete_job = _wrap_coroutine(AsyncClient.delete_job)
+    rollback_job = _wrap_coroutine(AsyncClient.rollback_job)
+    apply_tenant = _wrap_coroutine(AsyncClient.apply_tenant)
+    tenant = _wrap_coroutine(AsyncClient.tenant)
+    tenants = _wrap_generator(AsyncClient.tenants)
+    delete_tenant = _wrap_coroutine(AsyncClient.delete_tenant)
+    usage = _wrap_generator(AsyncClient.usage)
+    create_token = _wrap_coroutine(AsyncClient.create_token)
+    tokens = _wrap_generator(AsyncClient.tokens)
+    revoke_token = _wrap_coroutine(AsyncClient.revoke_token)
+    set_secret = _wrap_coroutine(AsyncClient.set_secret)
+    secrets = _wrap_generator(AsyncClient.secrets)
+    delete_secret = _wrap_coroutine(AsyncClient.delete_secret)
+    node = _wrap_coroutine(AsyncClient.node)
+    nodes = _wrap_generator(AsyncClient.nodes)
+    drain_node = _wrap_coroutine(AsyncClient.drain_node)
+    undrain_node = _wrap_coroutine(AsyncClient.undrain_node)
+    remove_node = _wrap_coroutine(AsyncClient.remove_node)
+
+    # The wrappers would lose the type variables of these two.
+    def call(
+        self, method: UnaryMethod[Request, Reply], request: Request, *, idempotency_key: str | None = None
+    ) -> Reply:
+        return self._loop.call(lambda: self._client.call(method, request, idempotency_key=idempotency_key))
+
+    def stream(
+        self, method: StreamingMethod[Request, Reply], request: Request
+    ) -> Generator[Reply, None, None]:
+        yield from self._loop.iterate(self._client.stream(method, request))

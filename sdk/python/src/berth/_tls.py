@@ -1,18 +1,17 @@
 """Token parsing and CA pinning. A token authenticates the client and pins the cluster's CA."""
 
 import asyncio
+import hashlib
 import re
 import ssl
 import sys
 from dataclasses import dataclass, field
 from typing import Any, Self
 
-from blake3 import blake3
-
 from ._errors import ConfigError
 
 SERVER_NAME = "server.berth.internal"
-"""The name in every server's certificate, regardless of its address."""
+"""Selects a server's own certificate from the cluster's CA, regardless of its address."""
 
 
 @dataclass(frozen=True)
@@ -37,11 +36,13 @@ async def pinned_context(ca_fingerprint: str, host: str, port: int) -> ssl.SSLCo
     unverified = _context()
     unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
     loop = asyncio.get_running_loop()
-    transport, _ = await loop.create_connection(asyncio.Protocol, host, port, ssl=unverified)
+    transport, _ = await loop.create_connection(
+        asyncio.Protocol, host, port, ssl=unverified, server_hostname=SERVER_NAME
+    )
     chain = _chain(transport.get_extra_info("ssl_object"))
     transport.abort()
     for certificate in chain:
-        if blake3(certificate).hexdigest(16) == ca_fingerprint:
+        if hashlib.sha256(certificate).hexdigest()[:32] == ca_fingerprint:
             context = _context()
             context.load_verify_locations(cadata=certificate)
             return context

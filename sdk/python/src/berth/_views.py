@@ -1,12 +1,18 @@
-"""Jobs, runs, tasks and services as returned by the servers."""
+"""Jobs, runs, tenants and other objects, as returned by the servers."""
 
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from typing import Literal, Self
 
+from ._wire import decode_amounts, spell
 from .v1 import runs_pb2 as runs
-from .v1.services_pb2 import ServiceInstanceView, ServiceView
-from .v1.types_pb2 import EndReason, SkipReason
+from .v1.jobs_pb2 import JobView
+from .v1.nodes_pb2 import NodeState, NodeView
+from .v1.secrets_pb2 import SecretView
+from .v1.services_pb2 import ServiceInstanceView, ServiceStatus, ServiceView
+from .v1.tenants_pb2 import TenantUsage, TenantView
+from .v1.tokens_pb2 import TokenView
+from .v1.types_pb2 import EndReason, Role, SkipReason
 
 Status = Literal["waiting", "running", "succeeded", "failed", "cancelled", "skipped"]
 
@@ -61,8 +67,8 @@ class Run:
             status=_status(reason, is_waiting=view.state == runs.RUN_STATE_WAITING),
             reason=format_reason(reason) if reason else None,
             params=dict(view.params),
-            created=datetime.fromtimestamp(view.created_ms / 1000, UTC),
-            ended=datetime.fromtimestamp(view.ended_ms / 1000, UTC) if reason else None,
+            created=view.created_at.ToDatetime(UTC),
+            ended=view.ended_at.ToDatetime(UTC) if reason else None,
             view=view,
         )
 
@@ -110,7 +116,8 @@ class Service:
 
     @classmethod
     def from_view(cls, view: ServiceView) -> Self:
-        return cls(view.tenant, view.name, view.version, view.status, view.desired, view.ready, view)
+        status = spell(ServiceStatus, view.status)
+        return cls(view.tenant, view.name, view.version, status, view.desired, view.ready, view)
 
     @property
     def instances(self) -> list[ServiceInstanceView]:
@@ -123,16 +130,158 @@ class Service:
         return self.view.leader.instance or None
 
 
+@dataclass(frozen=True)
+class JobInfo:
+    """A registered job. It is `enabled` unless it was stopped. `view` is the full API message."""
+
+    tenant: str
+    name: str
+    version: int
+    enabled: bool
+    paused: bool
+    next_fire: datetime | None
+    active_runs: int
+    view: JobView = field(repr=False, compare=False)
+
+    @classmethod
+    def from_view(cls, view: JobView) -> Self:
+        return cls(
+            tenant=view.tenant,
+            name=view.name,
+            version=view.version,
+            enabled=view.enabled,
+            paused=view.HasField("pause"),
+            next_fire=view.next_fire_at.ToDatetime(UTC) if view.HasField("next_fire_at") else None,
+            active_runs=view.active_runs,
+            view=view,
+        )
+
+
+@dataclass(frozen=True)
+class Tenant:
+    """A tenant. Amounts are in cores, bytes or whole units. `view` is the full API message."""
+
+    name: str
+    parent: str | None
+    weight: float
+    guarantee: dict[str, float]
+    limit: dict[str, float]
+    used: dict[str, float]
+    view: TenantView = field(repr=False, compare=False)
+
+    @classmethod
+    def from_view(cls, view: TenantView) -> Self:
+        return cls(
+            name=view.name,
+            parent=view.parent or None,
+            weight=view.weight,
+            guarantee=decode_amounts(view.policy.guarantee),
+            limit=decode_amounts(view.limit),
+            used=decode_amounts(view.used),
+            view=view,
+        )
+
+
+@dataclass(frozen=True)
+class Usage:
+    """What a tenant and its descendants have used, in core-hours, byte-hours or unit-hours."""
+
+    tenant: str
+    used_hours: dict[str, float]
+    borrowed_hours: dict[str, float]
+    preempted: int
+    view: TenantUsage = field(repr=False, compare=False)
+
+    @classmethod
+    def from_view(cls, view: TenantUsage) -> Self:
+        return cls(
+            tenant=view.name,
+            used_hours=decode_amounts(view.used_hours),
+            borrowed_hours=decode_amounts(view.borrowed_hours),
+            preempted=view.preempted,
+            view=view,
+        )
+
+
+@dataclass(frozen=True)
+class TokenInfo:
+    """A token, without its secret. A cluster-wide token has no `tenant`."""
+
+    tenant: str | None
+    name: str
+    role: str
+    created: datetime
+    expires: datetime | None
+    last_used: datetime | None
+    view: TokenView = field(repr=False, compare=False)
+
+    @classmethod
+    def from_view(cls, view: TokenView) -> Self:
+        return cls(
+            tenant=view.tenant or None,
+            name=view.name,
+            role=spell(Role, view.role),
+            created=view.created_at.ToDatetime(UTC),
+            expires=view.expires_at.ToDatetime(UTC) if view.HasField("expires_at") else None,
+            last_used=view.last_used_at.ToDatetime(UTC) if view.HasField("last_used_at") else None,
+            view=view,
+        )
+
+
+@dataclass(frozen=True)
+class SecretInfo:
+    """A secret, without its value. `view` is the full API message."""
+
+    tenant: str
+    name: str
+    version: int
+    changed: datetime
+    view: SecretView = field(repr=False, compare=False)
+
+    @classmethod
+    def from_view(cls, view: SecretView) -> Self:
+        return cls(
+            tenant=view.tenant,
+            name=view.name,
+            version=view.version,
+            changed=view.changed_at.ToDatetime(UTC),
+            view=view,
+        )
+
+
+@dataclass(frozen=True)
+class Node:
+    """A node, whose `state` is `ready` or `lost`. Amounts are in cores, bytes or whole units."""
+
+    name: str
+    state: str
+    draining: bool
+    capacity: dict[str, float]
+    used: dict[str, float]
+    attributes: dict[str, str]
+    view: NodeView = field(repr=False, compare=False)
+
+    @classmethod
+    def from_view(cls, view: NodeView) -> Self:
+        return cls(
+            name=view.name,
+            state=spell(NodeState, view.state),
+            draining=view.HasField("drain"),
+            capacity=decode_amounts(view.facts.capacity),
+            used=decode_amounts(view.used),
+            attributes=dict(view.facts.attributes),
+            view=view,
+        )
+
+
 def format_reason(reason: EndReason) -> str:
     if reason.kind == EndReason.KIND_FAILED_EXIT:
         return f"failed(exit code {reason.number})"
     if reason.kind == EndReason.KIND_FAILED_SIGNAL:
         return f"failed(signal {reason.number})"
-    if reason.kind == EndReason.KIND_SKIPPED and reason.skip in SkipReason.values():
-        return f"skipped({SkipReason.Name(reason.skip).removeprefix('SKIP_REASON_').lower()})"
-    # A newer release may add kinds.
-    name = next((name for name, kind in EndReason.Kind.items() if kind == reason.kind), "failed")
-    return name.removeprefix("KIND_").lower() + (f"({reason.text})" if reason.text else "")
+    if reason.kind == EndReason.KIND_SKIPPED:
+        return f"skipped({spell(SkipReason, reason.skip)})"
+    return spell(EndReason.Kind, reason.kind) + (f"({reason.text})" if reason.text else "")
 
 
 def _status(reason: EndReason | None, *, is_waiting: bool) -> Status:

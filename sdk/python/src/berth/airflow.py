@@ -12,7 +12,7 @@ from ._spec import Job, Spec
 from ._sync import Client
 
 _TIMEOUT_S = 120
-"""Long enough for a pipeline to survive a restart of all servers."""
+"""Long enough for a request to survive a restart of all servers. Following a run outlasts any outage."""
 
 
 class BerthOperator(BaseOperator):

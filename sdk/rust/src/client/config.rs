@@ -1,11 +1,12 @@
 //! A client's endpoints, credentials and timeouts.
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
-use berth_proto::bearer::KnownEpoch;
-use berth_tls::Credentials;
+use berth_api::bearer::KnownEpoch;
+use berth_api::tls::Dialer;
+
+use crate::error::Error;
 
 /// Configuration for a [`crate::Client`].
 #[derive(Clone)]
@@ -18,8 +19,10 @@ pub struct Config {
     pub token: Option<String>,
     /// The fingerprint of the CA to trust if there is no token that pins one, as before single sign-on.
     pub ca_fingerprint: Option<String>,
-    /// TLS client credentials, which agents and servers use instead of a token.
-    pub keys: Option<Arc<Credentials>>,
+    /// Opens the connections, for example with a client certificate. It replaces the pinned CA.
+    pub dialer: Option<Dialer>,
+    /// Called once per outage that a [reconnecting](crate::Client::reconnecting) read outlasts, after `deadline`.
+    pub on_outage: Option<fn(&Error)>,
     /// The latest cluster epoch that the client has seen. A restore starts a new epoch, and a server left
     /// over from before the restore shuts down when it receives the newer one.
     pub epoch: KnownEpoch,
@@ -49,7 +52,8 @@ impl Config {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
             token: None,
             ca_fingerprint: None,
-            keys: None,
+            dialer: None,
+            on_outage: None,
             epoch: KnownEpoch::default(),
             deadline: Duration::from_secs(15),
             refused_timeout: Duration::from_secs(15),
@@ -81,7 +85,7 @@ impl fmt::Debug for Config {
             .field("endpoints", &self.endpoints)
             .field("has_token", &self.token.is_some())
             .field("ca_fingerprint", &self.ca_fingerprint)
-            .field("keys", &self.keys)
+            .field("has_dialer", &self.dialer.is_some())
             .field("epoch", &self.epoch)
             .field("deadline", &self.deadline)
             .field("refused_timeout", &self.refused_timeout)

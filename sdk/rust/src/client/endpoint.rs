@@ -2,8 +2,8 @@
 
 use std::sync::OnceLock;
 
-use berth_proto::bearer::{self, Bearer};
-use berth_tls::{Connector, Dialer, Fingerprint};
+use berth_api::bearer::{self, Bearer};
+use berth_api::tls::{Connector, Dialer, Fingerprint};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::service::interceptor::InterceptedService;
@@ -140,16 +140,20 @@ fn is_same_host(name: &str, address: &Address) -> bool {
         || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.to_canonical().is_loopback())
 }
 
-/// Creates a dialer that uses TLS, trusting the CA that is pinned by the token or by the client's
-/// credentials. If neither pins a CA, connections are unencrypted.
+/// Returns the configured dialer, or else one that trusts the pinned CA. Without either, connections are
+/// unencrypted.
 fn dialer(config: &Config) -> Result<Dialer, String> {
+    if let Some(dialer) = &config.dialer {
+        return Ok(dialer.clone());
+    }
+
     let ca = config.token.as_deref().and_then(|token| bearer::split_token(token).1);
     let ca = ca.or(config.ca_fingerprint.as_deref()).map(str::parse::<Fingerprint>).transpose();
     let ca = ca.map_err(|error| {
         format!("invalid token: cannot parse the CA fingerprint (the part after the dot): {error}")
     })?;
-    match ca.or(config.keys.as_ref().map(|keys| keys.fingerprint())) {
-        Some(ca) => Dialer::trusting(ca, config.keys.as_deref()).map_err(|error| error.to_string()),
+    match ca {
+        Some(ca) => Dialer::pinned(ca).map_err(|error| error.to_string()),
         None => Ok(Dialer::Plain),
     }
 }

@@ -1,6 +1,6 @@
 //! The client's known servers and the order in which they are tried.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -28,8 +28,10 @@ pub(crate) struct EndpointPool {
     learned: RwLock<Vec<Arc<Endpoint>>>,
     /// Index in `configured` of the server that responded last.
     preferred: AtomicUsize,
-    /// True once any server has responded.
-    responded: AtomicBool,
+    /// The number of responses from all servers.
+    responses: AtomicU64,
+    /// The value of `responses` during the last outage that was reported.
+    reported_outage: AtomicU64,
     /// Set once the initial probe has finished.
     probed: OnceCell<()>,
 }
@@ -50,7 +52,8 @@ impl EndpointPool {
             configured,
             learned: RwLock::default(),
             preferred: AtomicUsize::new(0),
-            responded: AtomicBool::new(false),
+            responses: AtomicU64::new(0),
+            reported_outage: AtomicU64::new(0),
             probed: OnceCell::new(),
         })
     }
@@ -78,14 +81,32 @@ impl EndpointPool {
 
     /// Records that `endpoint` responded, and tries it first from now on.
     pub(crate) fn prefer(&self, endpoint: &Arc<Endpoint>) {
-        self.responded.store(true, Ordering::Relaxed);
+        self.responses.fetch_add(1, Ordering::Relaxed);
         if let Some(at) = self.index_of(endpoint) {
             self.preferred.store(at, Ordering::Relaxed);
         }
     }
 
     pub(crate) fn has_responded(&self) -> bool {
-        self.responded.load(Ordering::Relaxed)
+        self.responses() > 0
+    }
+
+    pub(crate) fn responses(&self) -> u64 {
+        self.responses.load(Ordering::Relaxed)
+    }
+
+    /// Calls [`Config::on_outage`] once per outage. `responses_before` is the count when the failed request started.
+    pub(crate) fn report_outage(&self, responses_before: u64, error: &Error) {
+        let Some(on_outage) = self.config.on_outage else { return };
+
+        // Another request has succeeded meanwhile, so the outage may be over.
+        if self.responses() != responses_before {
+            return;
+        }
+
+        if self.reported_outage.swap(responses_before, Ordering::Relaxed) != responses_before {
+            on_outage(error);
+        }
     }
 
     /// Probes for a responsive server before the first request, so that a hung server adds little latency.

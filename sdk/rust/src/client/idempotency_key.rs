@@ -3,8 +3,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-use berth_types::id::RequestId;
-
 /// A 16-byte idempotency key. Repeating a request with the same key returns the original response and has no
 /// further effect. A key must not be reused for a different request.
 ///
@@ -42,22 +40,27 @@ impl IdempotencyKey {
 
 impl fmt::Display for IdempotencyKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        RequestId(u128::from_be_bytes(self.0)).fmt(f)
+        write!(f, "{:032x}", u128::from_be_bytes(self.0))
     }
 }
 
 /// An error parsing an idempotency key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("invalid idempotency key: expected 26 base-32 digits (0-9 and a-z, except i, l, o and u)")]
+#[error("invalid idempotency key: expected 32 hex digits or a UUID")]
 pub struct ParseKeyError;
 
 impl FromStr for IdempotencyKey {
     type Err = ParseKeyError;
 
-    /// Parses the format produced by [`Display`](fmt::Display).
+    /// Parses 32 hex digits. Hyphens and case are ignored, so a UUID is a valid key.
     fn from_str(text: &str) -> Result<IdempotencyKey, ParseKeyError> {
-        let id: RequestId = text.parse().map_err(|_| ParseKeyError)?;
-        Ok(IdempotencyKey(id.0.to_be_bytes()))
+        let digits = text.replace('-', "");
+        if digits.len() != 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            return Err(ParseKeyError);
+        }
+
+        let number = u128::from_str_radix(&digits, 16).map_err(|_| ParseKeyError)?;
+        Ok(IdempotencyKey(number.to_be_bytes()))
     }
 }
 
@@ -91,5 +94,21 @@ impl WriteKey {
 impl From<IdempotencyKey> for WriteKey {
     fn from(key: IdempotencyKey) -> WriteKey {
         WriteKey { key, may_be_repeated: false }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_is_32_hex_digits_or_a_uuid() {
+        let key: IdempotencyKey = "00112233-4455-6677-8899-AABBCCDDEEFF".parse().unwrap();
+        assert_eq!(key.to_string(), "00112233445566778899aabbccddeeff");
+        assert_eq!(key.to_string().parse(), Ok(key));
+
+        for text in ["", "ff", "+0112233445566778899aabbccddeeff", "000112233445566778899aabbccddeeff"] {
+            assert_eq!(text.parse::<IdempotencyKey>(), Err(ParseKeyError), "{text}");
+        }
     }
 }

@@ -9,6 +9,9 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use crate::client::Client;
 use crate::error::Error;
 
+/// The largest page that servers return. Methods that return a whole list request it.
+pub(crate) const PAGE_SIZE_MAX: u32 = 1000;
+
 /// A stream of list items that fetches pages on demand. It ends after the first error.
 pub struct Pages<T>(BoxStream<'static, Result<T, Error>>);
 

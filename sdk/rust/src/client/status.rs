@@ -4,8 +4,8 @@ use std::error::Error as _;
 use std::io;
 use std::time::Duration;
 
-use berth_proto::convert;
-use berth_proto::v1::{ErrorCode, ErrorDetail, FieldViolation, Severity};
+use berth_api::time;
+use berth_api::v1::{ErrorCode, ErrorDetail, FieldViolation, Severity};
 use tonic::{Code, Status};
 
 use crate::error::{Error, ObjectKind, Rejection, ServerFailure, Violation};
@@ -55,7 +55,7 @@ pub(crate) struct Failover {
 }
 
 pub(crate) fn classify(status: &Status) -> Verdict {
-    match convert::status::from_status(status) {
+    match berth_api::status::from_status(status) {
         Some(detail) => classify_detail(status, detail),
         None => classify_bare(status),
     }
@@ -86,7 +86,7 @@ fn classify_detail(status: &Status, detail: ErrorDetail) -> Verdict {
         }
         ErrorCode::OutcomeUnknown => return failover(rejection.message, true, true),
         ErrorCode::Overloaded => {
-            let after = detail.retry_after_ms.map_or(RETRY_AFTER, Duration::from_millis);
+            let after = detail.retry_after.map_or(RETRY_AFTER, time::to_std);
             return Verdict::RetryLater { message: rejection.message, after };
         }
         ErrorCode::Invalid => Error::Invalid {

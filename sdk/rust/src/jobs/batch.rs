@@ -1,14 +1,14 @@
 //! Batches: backfills, which run a job for past logical dates, and repairs, which rebuild data.
 
-use berth_proto::v1::batches_client::BatchesClient;
-use berth_proto::v1::{self, BatchReply, BatchView};
+use berth_api::v1::batches_client::BatchesClient;
+use berth_api::v1::{self, BatchKind, BatchReply, BatchView};
 
 use crate::client::idempotency_key::{IdempotencyKey, WriteKey};
+use crate::client::pagination::{PAGE_SIZE_MAX, Pages};
 use crate::client::{Client, call};
 use crate::error::Error;
 
-pub use berth_proto::v1::BackfillMode;
-pub use berth_types::command::BatchAction;
+pub use berth_api::v1::{BackfillMode, BatchAction};
 
 /// The parameters of a backfill.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -44,14 +44,13 @@ pub struct Repair {
     pub max_parallel: u32,
 }
 
-/// Selects batches. An empty field matches all of them.
+/// Selects batches. An empty or unspecified field matches all of them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BatchFilter {
     pub tenant: String,
     /// Requires `tenant`.
     pub job: String,
-    /// `backfill` or `repair`.
-    pub kind: String,
+    pub kind: BatchKind,
 }
 
 impl Client {
@@ -118,9 +117,19 @@ impl Client {
 
     /// Lists batches, newest first, without their notes, dates and jobs.
     pub async fn batches(&self, filter: BatchFilter) -> Result<Vec<BatchView>, Error> {
-        let BatchFilter { tenant, job, kind } = filter;
-        let request = v1::ListBatchesRequest { tenant, job, kind, stale_ok: self.stale_ok() };
-        Ok(self.read(call!(BatchesClient::list, request)).await?.batches)
+        let pages = Pages::new(self, filter, |client, filter, page_token| async move {
+            let request = v1::ListBatchesRequest {
+                tenant: filter.tenant,
+                job: filter.job,
+                kind: filter.kind.into(),
+                page_size: PAGE_SIZE_MAX,
+                page_token,
+                stale_ok: client.stale_ok(),
+            };
+            let reply = client.read(call!(BatchesClient::list, request)).await?;
+            Ok((reply.batches, reply.next_page_token))
+        });
+        pages.collect().await
     }
 
     /// Pauses, resumes or cancels a batch.
@@ -130,8 +139,7 @@ impl Client {
     /// was cancelled.
     pub async fn control_batch(&self, id: u64, action: BatchAction) -> Result<BatchView, Error> {
         let key = IdempotencyKey::random();
-        let request =
-            v1::ControlBatchRequest { id, action: action.as_str().to_owned(), idempotency_key: key.wire() };
+        let request = v1::ControlBatchRequest { id, action: action.into(), idempotency_key: key.wire() };
         view(self.write(key, call!(BatchesClient::control, request)).await?)
     }
 }

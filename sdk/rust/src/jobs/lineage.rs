@@ -1,9 +1,10 @@
 //! Data lineage.
 
-use berth_proto::v1::lineage_client::LineageClient;
-use berth_proto::v1::{self, DatasetView, TraceReply};
+use berth_api::v1::lineage_client::LineageClient;
+use berth_api::v1::{self, DatasetView, TraceReply};
 
 use crate::client::idempotency_key::IdempotencyKey;
+use crate::client::pagination::{PAGE_SIZE_MAX, Pages};
 use crate::client::{Client, call};
 use crate::error::Error;
 
@@ -11,8 +12,17 @@ impl Client {
     /// Lists the datasets (jobs that declare data) in topological order. An empty `tenant` selects all
     /// tenants.
     pub async fn datasets(&self, tenant: &str) -> Result<Vec<DatasetView>, Error> {
-        let request = v1::ListDatasetsRequest { tenant: tenant.to_owned(), stale_ok: self.stale_ok() };
-        Ok(self.read(call!(LineageClient::list_datasets, request)).await?.datasets)
+        let pages = Pages::new(self, tenant.to_owned(), |client, tenant, page_token| async move {
+            let request = v1::ListDatasetsRequest {
+                tenant,
+                page_size: PAGE_SIZE_MAX,
+                page_token,
+                stale_ok: client.stale_ok(),
+            };
+            let reply = client.read(call!(LineageClient::list_datasets, request)).await?;
+            Ok((reply.datasets, reply.next_page_token))
+        });
+        pages.collect().await
     }
 
     /// Traces the upstream and downstream lineage of `subject`, which is a URI, a run ID or a job in

@@ -1,4 +1,4 @@
-//! Directories that are uploaded with a spec.
+//! Directories that are uploaded with a spec. The API reference specifies the format of their manifest.
 
 mod selection;
 
@@ -9,18 +9,29 @@ use std::io;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use berth_types::blob::{Blob, BlobRange, Digest};
-use berth_types::job_spec::upload::{self, Manifest, UPLOAD_DIR, UploadedFile};
+use berth_api::upload::{ENTRIES_MAX, UPLOAD_BYTES_MAX, UPLOAD_DIR};
+use berth_api::v1::Blob;
 
+use crate::blobs::{self, BlobRange};
 use crate::client::Client;
 use crate::error::Error;
+
+const MANIFEST_HEADER: &str = "berth upload 1\n";
 
 /// The files to upload with a spec. Those on disk are hashed at once, and read again if the servers need them.
 #[derive(Debug, Clone, Default)]
 pub struct Upload {
-    manifest: Manifest,
-    sources: BTreeMap<Digest, Source>,
+    /// The files, by path.
+    entries: BTreeMap<String, Entry>,
+    /// The contents, by digest.
+    sources: BTreeMap<String, Source>,
     left_out: BTreeSet<PathBuf>,
+}
+
+#[derive(Debug, Clone)]
+struct Entry {
+    executable: bool,
+    blob: Blob,
 }
 
 #[derive(Debug, Clone)]
@@ -39,24 +50,42 @@ impl Upload {
     /// # Errors
     /// Returns [`Error::Invalid`] if a file cannot be read or the directory is too large.
     pub fn read(dir: &Path) -> Result<Upload, Error> {
-        let validate = |files| Manifest::new(files).map_err(|error| cannot_upload(dir, error));
         let selection = selection::select(dir)?;
-        let mut files =
-            selection.files.iter().map(|path| describe(dir, path)).collect::<Result<Vec<_>, _>>()?;
-        let mut sources = BTreeMap::new();
+        let mut entries: BTreeMap<String, Entry> =
+            selection.files.iter().map(|path| describe(dir, path)).collect::<Result<_, _>>()?;
+
         // Check the limits before hashing what may be a huge directory.
-        validate(files.clone())?;
-        for file in &mut files {
-            let path = dir.join(&file.path);
-            file.content =
-                File::open(&path).and_then(Blob::of_reader).map_err(|error| cannot_upload(&path, error))?;
-            sources.insert(file.content.digest, Source::Disk(path));
+        check_limits(dir, &entries)?;
+
+        let mut sources = BTreeMap::new();
+        for (path, entry) in &mut entries {
+            let path = dir.join(path);
+            entry.blob = File::open(&path)
+                .and_then(blobs::hash_reader)
+                .map_err(|error| cannot_upload(&path, error))?;
+            sources.insert(entry.blob.digest.clone(), Source::Disk(path));
         }
-        Ok(Upload { manifest: validate(files)?, sources, left_out: selection.left_out })
+        Ok(Upload { entries, sources, left_out: selection.left_out })
     }
 
-    pub fn files(&self) -> &[UploadedFile] {
-        self.manifest.files()
+    /// Returns the sorted paths of the files, relative to the upload's root.
+    pub fn paths(&self) -> impl ExactSizeIterator<Item = &str> {
+        self.entries.keys().map(String::as_str)
+    }
+
+    /// Returns the total size of the files.
+    pub fn size_bytes(&self) -> u64 {
+        total_bytes(&self.entries)
+    }
+
+    /// Encodes the list of files, whose digest names the upload.
+    pub fn manifest(&self) -> Vec<u8> {
+        let mut text = MANIFEST_HEADER.to_owned();
+        for (path, Entry { executable, blob }) in &self.entries {
+            let mode = if *executable { "755" } else { "644" };
+            text += &format!("{} {} {mode} {path}\0", blob.digest, blob.size);
+        }
+        text.into_bytes()
     }
 
     /// Returns the files and whole directories that [`Upload::read`] has left out, relative to its directory. Caches
@@ -78,31 +107,26 @@ impl Upload {
     /// Adds a file that is not on disk, or replaces the one at `path`.
     ///
     /// # Errors
-    /// Returns [`Error::Invalid`] if the path is invalid or the upload becomes too large.
+    /// Returns [`Error::Invalid`] if the upload becomes too large. [`Client::upload`] rejects an invalid path.
     pub fn add_file(&mut self, path: &str, content: Vec<u8>) -> Result<(), Error> {
-        let blob = Blob::of(&content);
-        let mut files = self.manifest.files().to_vec();
-        files.retain(|file| file.path != path);
-        files.push(UploadedFile { path: path.to_owned(), executable: false, content: blob });
-        self.manifest = Manifest::new(files).map_err(|error| cannot_upload(Path::new(path), error))?;
+        let blob = blobs::hash(&content);
+        let mut entries = self.entries.clone();
+        entries.insert(path.to_owned(), Entry { executable: false, blob: blob.clone() });
+        check_limits(Path::new(path), &entries)?;
+
+        self.entries = entries;
         self.sources.insert(blob.digest, Source::Memory(content));
         Ok(())
     }
 
     /// Leaves out the files at these paths.
-    ///
-    /// # Errors
-    /// Returns [`Error::Invalid`] if the remaining files are not a valid upload.
-    pub fn leave_out(&mut self, paths: &BTreeSet<String>) -> Result<(), Error> {
-        let files = self.files().iter().filter(|file| !paths.contains(&file.path)).cloned().collect();
-        self.manifest = Manifest::new(files).map_err(|error| cannot_upload(Path::new("."), error))?;
-        Ok(())
+    pub fn leave_out(&mut self, paths: &BTreeSet<String>) {
+        self.entries.retain(|path, _| !paths.contains(path));
     }
 
-    /// Returns the upload's name in the cluster, for
-    /// [`JobSpec::upload`](berth_types::job_spec::JobSpec::upload).
+    /// Returns the upload's name in the cluster, for the field `upload` of a spec.
     pub fn name(&self, tenant: &str) -> String {
-        upload::name(tenant, Digest::of(&self.manifest.encode()))
+        format!("{tenant}.{}", blobs::hash(&self.manifest()).digest)
     }
 }
 
@@ -112,22 +136,28 @@ impl Client {
     ///
     /// # Errors
     /// Returns [`Error::Full`] if the tenant's share of the blob space is used up, and [`Error::Invalid`] if a file
-    /// has changed since it was hashed.
+    /// has an invalid path, or has changed since it was hashed.
     pub async fn upload(&self, tenant: &str, upload: &Upload) -> Result<String, Error> {
-        let encoded = upload.manifest.encode();
-        let manifest = Blob::of(&encoded);
+        let encoded = upload.manifest();
+        let manifest = blobs::hash(&encoded);
         let in_memory = Source::Memory(encoded);
-        let blobs: Vec<Blob> = upload.manifest.blobs().into_iter().chain([manifest]).collect();
-        let read = |range: BlobRange| upload.sources.get(&range.digest).unwrap_or(&in_memory).read(range);
-        self.store_blobs(tenant, &blobs, manifest.digest, read).await?;
-        Ok(upload::name(tenant, manifest.digest))
+
+        let mut sizes = BTreeMap::from([(manifest.digest.clone(), manifest.size)]);
+        sizes.extend(upload.entries.values().map(|entry| (entry.blob.digest.clone(), entry.blob.size)));
+
+        let read = |range: &BlobRange| upload.sources.get(&range.digest).unwrap_or(&in_memory).read(range);
+        self.store_blobs(tenant, &sizes, &manifest.digest, read).await?;
+        Ok(upload.name(tenant))
     }
 }
 
 impl Source {
-    fn read(&self, range: BlobRange) -> Result<Vec<u8>, Error> {
+    fn read(&self, range: &BlobRange) -> Result<Vec<u8>, Error> {
         match self {
-            Source::Memory(content) => Ok(range.slice(content).unwrap_or_default().to_vec()),
+            Source::Memory(content) => {
+                let start = usize::try_from(range.offset).expect("the range is within the content");
+                Ok(content[start..start + range.length as usize].to_vec())
+            }
             Source::Disk(path) => {
                 let mut data = vec![0; range.length as usize];
                 match File::open(path).and_then(|file| file.read_exact_at(&mut data, range.offset)) {
@@ -143,15 +173,40 @@ impl Source {
 }
 
 /// Describes a file in `dir`, without its digest.
-fn describe(dir: &Path, path: &Path) -> Result<UploadedFile, Error> {
+fn describe(dir: &Path, path: &Path) -> Result<(String, Entry), Error> {
     let source = dir.join(path);
     let metadata = fs::metadata(&source).map_err(|error| cannot_upload(&source, error))?;
     let path = path.to_str().ok_or_else(|| cannot_upload(&source, "the file name is not valid UTF-8"))?;
-    Ok(UploadedFile {
-        path: path.to_owned(),
+    let entry = Entry {
         executable: metadata.permissions().mode() & 0o111 != 0,
-        content: Blob { digest: Digest::default(), size: metadata.len() },
-    })
+        blob: Blob { digest: String::new(), size: metadata.len() },
+    };
+    Ok((path.to_owned(), entry))
+}
+
+/// Rejects an upload that is too large to be worth sending. The servers check the other rules.
+fn check_limits(subject: &Path, entries: &BTreeMap<String, Entry>) -> Result<(), Error> {
+    if entries.len() > ENTRIES_MAX {
+        let cause = format!(
+            "it has more than {ENTRIES_MAX} files and directories; list some in .berthignore, or put them in an archive"
+        );
+        return Err(cannot_upload(subject, cause));
+    }
+
+    if total_bytes(entries) > UPLOAD_BYTES_MAX
+        && let Some((largest, _)) = entries.iter().max_by_key(|(_, entry)| entry.blob.size)
+    {
+        let cause = format!(
+            "it exceeds the limit of {} MiB; its largest file is {largest}; list what tasks do not need in .berthignore",
+            UPLOAD_BYTES_MAX >> 20
+        );
+        return Err(cannot_upload(subject, cause));
+    }
+    Ok(())
+}
+
+fn total_bytes(entries: &BTreeMap<String, Entry>) -> u64 {
+    entries.values().map(|entry| entry.blob.size).fold(0, u64::saturating_add)
 }
 
 fn cannot_upload(path: &Path, cause: impl Display) -> Error {
@@ -180,8 +235,7 @@ mod tests {
         }
         let mut upload = Upload::read(dir.path()).unwrap();
         upload.add_file(".berth/run.py", b"pass".to_vec()).unwrap();
-        assert!(upload.add_file(".environment/file", Vec::new()).is_err());
-        let paths: Vec<_> = upload.manifest.files().iter().map(|file| &file.path).collect();
+        let paths: Vec<_> = upload.paths().collect();
         assert_eq!(paths, [".berth/run.py", ".environment"]);
     }
 }

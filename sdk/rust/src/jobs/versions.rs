@@ -1,9 +1,9 @@
 //! Lists, reads and restores the versions of a job.
 
-use berth_proto::convert;
-use berth_proto::v1::jobs_client::JobsClient;
-use berth_proto::v1::{GetJobVersionRequest, JobVersionView, ListJobVersionsRequest, RollbackJobRequest};
-use berth_types::job_spec::JobSpec;
+use berth_api::v1::jobs_client::JobsClient;
+use berth_api::v1::{
+    GetJobVersionRequest, JobSpec, JobVersionView, ListJobVersionsRequest, RollbackJobRequest,
+};
 
 use super::Submitted;
 use crate::client::idempotency_key::IdempotencyKey;
@@ -22,7 +22,7 @@ impl Client {
         Ok(self.read(call!(JobsClient::list_versions, request)).await?.versions)
     }
 
-    /// Returns the spec of one version of a job. [`spec_changes`](crate::spec_changes) compares two specs.
+    /// Returns the spec of one version of a job.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the job does not exist or the version is not retained.
@@ -31,8 +31,7 @@ impl Client {
         let job = job.to_owned();
         let request = GetJobVersionRequest { tenant, job, version, stale_ok: self.stale_ok() };
         let spec = self.read(call!(JobsClient::get_version, request)).await?.spec;
-        spec.and_then(|spec| convert::job_spec::from_proto(spec).ok())
-            .ok_or(Error::Malformed { what: "the spec" })
+        spec.ok_or(Error::Malformed { what: "the spec" })
     }
 
     /// Registers the spec of an earlier version, with its uploaded files, as a new version.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use berth_proto::v1::join_client::JoinClient;
-use berth_proto::v1::{
-    BeginLeaveReply, BeginLeaveRequest, IssuedCertificate, JoinNodeRequest, JoinServerRequest, LeaveRequest,
-    ServerKeysRequest,
+use berth_api::internal::join_client::JoinClient;
+use berth_api::internal::{
+    BeginLeaveReply, BeginLeaveRequest, IssuedCertificate, JoinNodeReply, JoinNodeRequest, JoinServerRequest,
+    LeaveRequest, ServerKeysRequest,
 };
-use berth_tls::{CredentialBundle, HostKey, Keyring, SignedEpoch};
+use berth_api::time;
 
 use crate::client::idempotency_key::IdempotencyKey;
 use crate::client::{Client, call};
@@ -23,25 +23,16 @@ pub struct JoinedServer {
     pub members: Vec<(u64, String)>,
 }
 
-/// The result of [`Client::join_node`].
-#[derive(Debug, Clone)]
-pub struct JoinedNode {
-    /// `None` if the client already has a valid certificate for the node, which it should keep using.
-    pub credentials: Option<CredentialBundle>,
-    /// The server addresses for agents.
-    pub servers: Vec<String>,
-}
-
 impl Client {
     /// Exchanges this client's join token for a node certificate. If the client also has the node's expired
     /// certificate, any agent join token will do.
     ///
     /// # Errors
     /// Returns [`Error::Conflict`] if the cluster does not use TLS, or if another node has the name.
-    pub async fn join_node(&self, node: &str, key: &HostKey) -> Result<JoinedNode, Error> {
-        let request = JoinNodeRequest { node: node.to_owned(), public_key: key.public_key().to_vec().into() };
-        let reply = self.read(call!(JoinClient::join_node, request)).await?;
-        Ok(JoinedNode { credentials: reply.issued.map(bundle).transpose()?, servers: reply.servers })
+    #[doc(hidden)]
+    pub async fn join_node(&self, node: &str, public_key: &[u8]) -> Result<JoinNodeReply, Error> {
+        let request = JoinNodeRequest { node: node.to_owned(), public_key: public_key.to_vec().into() };
+        self.read(call!(JoinClient::join_node, request)).await
     }
 
     /// Drains the node whose certificate this client has, and returns the progress. Repeating the call never postpones
@@ -50,13 +41,13 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NodeLeft`] if the node has already left, and [`Error::Token`] if the certificate is invalid
     /// for another reason.
+    #[doc(hidden)]
     pub async fn begin_leave(
         &self,
         deadline: Option<Duration>,
         force: bool,
     ) -> Result<BeginLeaveReply, Error> {
-        let stop_after_ms = deadline.map(|deadline| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
-        let request = BeginLeaveRequest { stop_after_ms, force };
+        let request = BeginLeaveRequest { stop_after: deadline.map(time::from_std), force };
         self.read(call!(JoinClient::begin_leave, request)).await
     }
 
@@ -65,6 +56,7 @@ impl Client {
     ///
     /// # Errors
     /// Returns [`Error::Conflict`] if the node is not drained or has a volume.
+    #[doc(hidden)]
     pub async fn leave(&self) -> Result<(), Error> {
         let request = LeaveRequest {};
         match self.read(call!(JoinClient::leave, request)).await {
@@ -80,43 +72,32 @@ impl Client {
     ///
     /// # Errors
     /// See [`Client::add_member`].
+    #[doc(hidden)]
     pub async fn join_server(
         &self,
         address: &str,
         member: Option<u64>,
         standby: bool,
-        key: &HostKey,
-    ) -> Result<(CredentialBundle, JoinedServer), Error> {
+        public_key: &[u8],
+    ) -> Result<(IssuedCertificate, JoinedServer), Error> {
         let request = JoinServerRequest {
             address: address.to_owned(),
-            public_key: key.public_key().to_vec().into(),
+            public_key: public_key.to_vec().into(),
             member_id: member.unwrap_or_default(),
             standby,
         };
         let reply = self.write(IdempotencyKey::random(), call!(JoinClient::join_server, request)).await?;
-        let credentials = CredentialBundle {
-            signed_epoch: self.config().epoch.text().as_deref().and_then(SignedEpoch::parse),
-            ..bundle(reply.issued.unwrap_or_default())?
-        };
+        let issued = reply.issued.ok_or(Error::Malformed { what: "the certificate" })?;
         let members = reply.members.into_iter().map(|member| (member.id, member.address)).collect();
-        Ok((credentials, JoinedServer { cluster_id: reply.cluster_id, id: reply.id, members }))
+        Ok((issued, JoinedServer { cluster_id: reply.cluster_id, id: reply.id, members }))
     }
 
     /// Fetches the keys that all servers share: the private keys of the CAs and the keys that encrypt secrets.
     ///
     /// # Errors
     /// Returns [`Error::Denied`] unless this client has a server certificate.
-    pub async fn server_keys(&self) -> Result<Keyring, Error> {
-        decode_keyring(&self.read(call!(JoinClient::server_keys, ServerKeysRequest {})).await?.keyring)
+    #[doc(hidden)]
+    pub async fn server_keys(&self) -> Result<Vec<u8>, Error> {
+        Ok(self.read(call!(JoinClient::server_keys, ServerKeysRequest {})).await?.keyring.to_vec())
     }
-}
-
-fn bundle(issued: IssuedCertificate) -> Result<CredentialBundle, Error> {
-    let certificate = issued.certificate.to_vec();
-    let keyring = decode_keyring(&issued.keyring)?;
-    Ok(CredentialBundle { certificate, keyring, signed_epoch: None })
-}
-
-fn decode_keyring(bytes: &[u8]) -> Result<Keyring, Error> {
-    Keyring::decode(bytes).map_err(|_| Error::Malformed { what: "the keyring" })
 }

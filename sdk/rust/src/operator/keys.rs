@@ -1,7 +1,7 @@
 //! Rotates the cluster's CA and the key that encrypts secrets. Every server must be running.
 
-use berth_proto::v1::keys_client::KeysClient;
-use berth_proto::v1::{
+use berth_api::v1::keys_client::KeysClient;
+use berth_api::v1::{
     KeysStatusReply, KeysStatusRequest, ReencryptSecretsRequest, RetireAuthoritiesRequest,
     RotateAuthorityRequest, RotateSecretsKeyRequest,
 };

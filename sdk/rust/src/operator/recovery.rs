@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_proto::v1::log_segments_client::LogSegmentsClient;
-use berth_proto::v1::recovery_client::RecoveryClient;
-use berth_proto::v1::{
-    BackupChunk, ListSegmentsRequest, PlanPromotionReply, PlanPromotionRequest, PlanResumeReply,
-    PlanResumeRequest, PromoteRequest, ReadSegmentRequest, ResumeRequest, SaveSnapshotRequest,
-    SetFenceAfterRequest, TransferLeaderRequest,
+use berth_api::internal::log_segments_client::LogSegmentsClient;
+use berth_api::internal::{ListSegmentsRequest, ReadSegmentRequest};
+use berth_api::time;
+use berth_api::v1::recovery_client::RecoveryClient;
+use berth_api::v1::{
+    BackupChunk, PlanPromotionReply, PlanPromotionRequest, PlanResumeReply, PlanResumeRequest,
+    PromoteRequest, ResumeRequest, SaveSnapshotRequest, SetFenceAfterRequest, TransferLeaderRequest,
 };
 use tonic::Streaming;
 
@@ -41,6 +42,7 @@ impl Client {
     }
 
     /// Lists the segments of task logs that a server stores, with their lengths. Segments are append-only.
+    #[doc(hidden)]
     pub async fn log_segments(&self) -> Result<BTreeMap<String, u32>, Error> {
         let mut lengths = BTreeMap::new();
         let mut request = ListSegmentsRequest::default();
@@ -55,6 +57,7 @@ impl Client {
     }
 
     /// Reads the chunks of a log segment starting at `offset`. Returns no chunks at the end of the segment.
+    #[doc(hidden)]
     pub async fn read_log_segment(&self, name: &str, offset: u32) -> Result<Vec<Vec<u8>>, Error> {
         let request = ReadSegmentRequest { name: name.to_owned(), offset };
         Ok(self
@@ -87,8 +90,8 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Conflict`] if the cluster would stop at once.
     pub async fn set_fence_after(&self, duration: Option<Duration>) -> Result<(), Error> {
-        let fence_after_ms = duration.map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
-        let request = SetFenceAfterRequest { fence_after_ms };
+        let request =
+            SetFenceAfterRequest { fence_after: duration.map(time::from_std), clear: duration.is_none() };
         self.read(call!(RecoveryClient::set_fence_after, request)).await.map(drop)
     }
 

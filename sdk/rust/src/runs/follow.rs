@@ -6,10 +6,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use berth_proto::convert;
-use berth_proto::v1::run_event::{Kind, Now};
-use berth_proto::v1::{RunEvent, RunState, RunView};
-use berth_types::reason::EndReason;
+use berth_api::v1::run_event::{Kind, Now};
+use berth_api::v1::{EndReason, RunEvent, RunState, RunView, end_reason};
 use futures_util::stream::{BoxStream, Stream, StreamExt};
 
 use crate::client::Client;
@@ -33,12 +31,12 @@ pub struct RunUpdates(BoxStream<'static, Result<RunView, Error>>);
 
 impl RunResult {
     pub fn succeeded(&self) -> bool {
-        self.reason.is_success()
+        self.reason.kind() == end_reason::Kind::Succeeded
     }
 }
 
 impl Client {
-    /// Waits for a run to finish, failing over to another server if necessary.
+    /// Waits for a run to finish. The wait outlasts an outage, as described for [`Client::reconnecting`].
     ///
     /// This method is cancel safe: dropping the future, as `tokio::time::timeout` does, does not affect the
     /// run.
@@ -53,8 +51,6 @@ impl Client {
         }
         let run = last.ok_or(Error::Malformed { what: "the run" })?;
         let reason = run.reason.clone().ok_or(Error::Malformed { what: "the run's result" })?;
-        let reason = convert::reason::from_proto(reason)
-            .map_err(|_| Error::Malformed { what: "a recognized run result" })?;
         Ok(RunResult { run, reason })
     }
 
@@ -116,7 +112,7 @@ impl RunFollower {
     }
 
     async fn start(&mut self) -> Result<(), Error> {
-        let view = self.client.waiting_for_resume().run(self.run.clone()).await?;
+        let view = self.client.reconnecting().run(self.run.clone()).await?;
         self.run = RunRef { run: view.id.clone(), tenant: view.tenant.clone() };
         if view.state() != RunState::Ended {
             let filter = WatchFilter { run: Some(self.run.clone()), ..WatchFilter::default() };
@@ -132,7 +128,7 @@ impl RunFollower {
                 self.publish(view);
                 Ok(())
             }
-            // Ignore a transient error. The watch stream fails on its own if the outage lasts too long.
+            // Ignore a transient error. The watch stream reconnects, and reports what has changed.
             Err(error) if error.is_retryable() => Ok(()),
             Err(error) => Err(error),
         }
@@ -142,7 +138,7 @@ impl RunFollower {
         match message {
             WatchMessage::Snapshot(view) => self.publish(*view),
             WatchMessage::Event(event) if event.kind() == Kind::RunEnded => {
-                let view = self.client.waiting_for_resume().run(self.run.clone()).await?;
+                let view = self.client.reconnecting().run(self.run.clone()).await?;
                 self.publish(view);
             }
             WatchMessage::Event(event) => self.apply_event(*event),

@@ -5,9 +5,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use berth_proto::v1::runs_client::RunsClient;
-use berth_proto::v1::watch_runs_reply::Message;
-use berth_proto::v1::{EventId, RunEvent, RunView, WatchRunsReply, WatchRunsRequest};
+use berth_api::v1::runs_client::RunsClient;
+use berth_api::v1::watch_runs_reply::Message;
+use berth_api::v1::{EventId, RunEvent, RunView, WatchRunsReply, WatchRunsRequest};
 use futures_util::stream::{BoxStream, Stream, StreamExt};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
@@ -75,7 +75,7 @@ impl Client {
     /// # }
     /// ```
     pub fn watch(&self, filter: WatchFilter) -> RunWatch {
-        let watcher = Watcher::new(self.waiting_for_resume(), filter);
+        let watcher = Watcher::new(self.reconnecting(), filter);
         RunWatch(
             futures_util::stream::unfold(Some(watcher), |watcher| async {
                 let mut watcher = watcher?;
@@ -110,6 +110,7 @@ impl Watcher {
             run: run.run,
             after: filter.after,
             with_tasks: filter.with_tasks,
+            until_ended: false,
         };
         Watcher { client, request, open: None, caught_up: false, outage: Outage::default() }
     }
@@ -174,7 +175,7 @@ pub(crate) struct Outage {
 
 impl Outage {
     /// Handles a broken stream from `endpoint`. Backs off, or returns an error if the outage has exceeded the
-    /// deadline.
+    /// deadline of a client that is not reconnecting.
     pub(crate) async fn on_stream_error(
         &mut self,
         client: &Client,
@@ -195,7 +196,7 @@ impl Outage {
         }
         tracing::debug!(endpoint = endpoint.name(), reason, "resuming the stream on another server");
         let (since, backoff) = self.since.get_or_insert_with(|| (Instant::now(), Backoff::new()));
-        if since.elapsed() > client.config().deadline {
+        if !client.is_reconnecting() && since.elapsed() > client.config().deadline {
             let tried = vec![ServerFailure { endpoint: endpoint.name().to_owned(), reason }];
             return Err(Error::Unreachable { tried });
         }

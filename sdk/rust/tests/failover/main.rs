@@ -5,6 +5,7 @@
 
 mod scripted;
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use berth_client::{
@@ -31,7 +32,7 @@ async fn unreachable_cluster_reports_each_server() {
     let Error::Unreachable { tried } = &error else { panic!("{error:?}") };
     let reasons: Vec<_> = tried.iter().map(|t| (t.endpoint.clone(), t.reason.as_str())).collect();
     assert_eq!(reasons, endpoints.map(|endpoint| (format!("http://{endpoint}"), "connection refused")));
-    assert_eq!(error.code(), "E901");
+    assert_eq!(error.code(), None);
     assert!(error.is_retryable());
 }
 
@@ -82,7 +83,6 @@ async fn overload_delay_beyond_deadline_is_an_error() {
         matches!(error, Error::Overloaded { retry_after, .. } if retry_after == Duration::from_secs(60)),
         "{error:?}"
     );
-    assert_eq!(error.code(), "E903");
 }
 
 #[tokio::test]
@@ -106,9 +106,7 @@ async fn unknown_outcome_returns_the_key() {
 #[tokio::test]
 async fn outcome_of_supplied_key_is_unknown_until_a_leader_answers() {
     let key = IdempotencyKey::random();
-    let failures =
-        [(Step::Fail(ErrorCode::NoLeader), "E902"), (Step::Overloaded(Duration::from_secs(60)), "E903")];
-    for (step, code_without_key) in failures {
+    for step in [Step::Fail(ErrorCode::NoLeader), Step::Overloaded(Duration::from_secs(60))] {
         let server = ScriptedServer::start(vec![step; 1000]).await;
         let client =
             Client::connect(Config::new([server.address()]).deadline(Duration::from_millis(500))).unwrap();
@@ -116,7 +114,10 @@ async fn outcome_of_supplied_key_is_unknown_until_a_leader_answers() {
         assert!(matches!(error, Error::OutcomeUnknown { key: k, .. } if k == key), "{error:?}");
         let error = client.submit(Submit::job("acme", "nightly")).await.unwrap_err();
         // An attempt that the deadline cuts short is in doubt whatever its key.
-        assert!([code_without_key, "E904"].contains(&error.code()), "{error:?}");
+        assert!(
+            matches!(error, Error::NoLeader { .. } | Error::Overloaded { .. } | Error::OutcomeUnknown { .. }),
+            "{error:?}"
+        );
     }
     let server = ScriptedServer::start([Step::Fail(ErrorCode::NeverFits)]).await;
     let error =
@@ -266,4 +267,75 @@ async fn watch_waits_for_the_resume_and_then_reports_a_lost_run() {
         ScriptedServer::start([ErrorCode::AwaitingResume, ErrorCode::UnknownRun].map(Step::Fail)).await;
     let first = client(&[server.address()]).watch(WatchFilter::default()).next().await;
     assert!(matches!(first, Some(Err(Error::NotFound { .. }))), "{first:?}");
+}
+
+/// Starts a server that has an outage between two parts of its script. The outage exceeds the deadline of the returned
+/// configuration at least twice: the backoffs add up to more than it, and so does the requested delay.
+async fn server_with_outage(before: Vec<Step>, after: Vec<Step>) -> (ScriptedServer, Config) {
+    let mut steps = before;
+    steps.extend(vec![Step::Fail(ErrorCode::NoLeader); 12]);
+    steps.push(Step::Overloaded(Duration::from_secs(60)));
+    steps.extend(after);
+
+    let server = ScriptedServer::start(steps).await;
+    let config = Config::new([server.address()]).deadline(Duration::from_secs(1));
+    (server, config)
+}
+
+#[tokio::test]
+async fn wait_outlasts_an_outage_and_reports_it_once() {
+    static OUTAGES: AtomicU32 = AtomicU32::new(0);
+    fn count_outage(_: &Error) {
+        OUTAGES.fetch_add(1, Ordering::Relaxed);
+    }
+
+    let (_server, config) = server_with_outage(vec![Step::Submitted], vec![Step::Run { ended: true }]).await;
+    let client = Client::connect(Config { on_outage: Some(count_outage), ..config }).unwrap();
+    client.submit(Submit::job("acme", "nightly").start()).await.unwrap();
+
+    assert!(client.wait("therun").await.unwrap().succeeded());
+    assert_eq!(OUTAGES.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
+async fn watch_outlasts_an_outage_but_not_a_rejection() {
+    let after = vec![Step::Watch(vec![event(6)]), Step::Fail(ErrorCode::Token)];
+    let (_server, config) = server_with_outage(vec![Step::Watch(vec![mark(5)])], after).await;
+
+    let seen: Vec<_> = Client::connect(config).unwrap().watch(WatchFilter::default()).collect().await;
+    assert!(
+        matches!(seen[..], [Ok(WatchMessage::Mark(_)), Ok(WatchMessage::Event(_)), Err(Error::Token(_))]),
+        "{seen:?}"
+    );
+}
+
+#[tokio::test]
+async fn log_read_outlasts_an_outage_and_then_waits_for_the_agent() {
+    let after = vec![Step::Fail(ErrorCode::LogsUnavailable), Step::Logs(vec![end_of_log(3)])];
+    let (server, config) = server_with_outage(vec![Step::Logs(vec![chunk(0, b"one", 2)])], after).await;
+    let query = LogQuery { stream: Some(LogStream::Stdout), ..LogQuery::new("therun", "load") };
+
+    let seen: Vec<_> = Client::connect(config).unwrap().logs(query).collect().await;
+    assert!(matches!(seen[..], [Ok(LogItem::Data { .. }), Ok(LogItem::End { .. })]), "{seen:?}");
+    assert_eq!(server.log_requests().last(), Some(&(2, Some(3))));
+}
+
+#[tokio::test]
+async fn wait_fails_if_no_server_has_ever_responded() {
+    let config = Config::new([unused_address().await]).deadline(Duration::from_millis(300));
+    let error = Client::connect(config).unwrap().wait("therun").await.unwrap_err();
+    assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
+}
+
+#[tokio::test]
+async fn plain_reads_and_writes_keep_their_deadline() {
+    let overloaded = Step::Overloaded(Duration::from_secs(60));
+    let server =
+        ScriptedServer::start([Step::Submitted, overloaded.clone(), overloaded, Step::Submitted]).await;
+    let client = client(&[server.address()]);
+    client.submit(Submit::job("acme", "nightly")).await.unwrap();
+
+    assert!(matches!(client.run("therun").await, Err(Error::Overloaded { .. })));
+    let written = client.reconnecting().submit(Submit::job("acme", "nightly")).await;
+    assert!(matches!(written, Err(Error::Overloaded { .. })), "{written:?}");
 }

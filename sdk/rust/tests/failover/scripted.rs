@@ -109,9 +109,9 @@ impl Script {
                 Err(status::to_status(&ErrorDetail { leader_address, ..detail }))
             }
             Some(Step::Overloaded(after)) => {
-                let retry_after_ms = Some(u64::try_from(after.as_millis()).unwrap());
+                let retry_after = Some(berth_client::time::from_std(after));
                 let detail = status::detail(ErrorCode::Overloaded, "as scripted");
-                Err(status::to_status(&ErrorDetail { retry_after_ms, ..detail }))
+                Err(status::to_status(&ErrorDetail { retry_after, ..detail }))
             }
             Some(step) => Ok(step),
             None => Err(Status::unavailable("end of script")),
@@ -321,10 +321,10 @@ fn locator(attempt: u32) -> Option<LogLocator> {
 
 pub(crate) fn chunk(offset: u64, bytes: &'static [u8], attempt: u32) -> LogChunk {
     let piece = Some(Piece::Data(bytes.to_vec().into()));
-    LogChunk { locator: locator(attempt), offset, piece, written_ms: 0 }
+    LogChunk { locator: locator(attempt), offset, piece, written_at: None }
 }
 
 pub(crate) fn end_of_log(offset: u64) -> LogChunk {
     let piece = Some(Piece::End(LogEnd { complete: true }));
-    LogChunk { locator: locator(2), offset, piece, written_ms: 0 }
+    LogChunk { locator: locator(2), offset, piece, written_at: None }
 }

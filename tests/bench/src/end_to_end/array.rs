@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use anyhow::{Context, Result, ensure};
-use berth_client::{Client, Submit};
+use berth_client::Client;
 use serde_json::{Value, json};
 
 use crate::baseline::{self, Baseline};
 use crate::end_to_end::cluster::{self, Cluster};
+use crate::end_to_end::specs;
 use crate::report::row::{Row, short};
 use crate::report::{Report, Size};
 
@@ -96,10 +97,9 @@ async fn array(client: &Client, count: usize, command: &str) -> Result<()> {
         "{{ apiVersion: berth/v1, kind: Job, name: array, tasks: [{{ name: each, count: {count}, \
          exec: {{ command: {command} }}, resources: {{ cpu: 50m, memory: 16Mi }} }}] }}"
     );
-    let submitted =
-        client.submit(Submit::spec(berth_client::parse_spec("array.yaml", &text)?).start()).await?;
+    let submitted = client.submit(specs::submit(specs::parse("array.yaml", &text)?).start()).await?;
     let end = client.wait(&*submitted.run.context("no run was started")?).await?;
-    ensure!(end.succeeded(), "{}", end.reason);
+    ensure!(end.succeeded(), "{:?}", end.reason);
     Ok(())
 }
 

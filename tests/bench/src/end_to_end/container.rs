@@ -5,11 +5,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use berth_client::{Client, Submit};
+use berth_client::Client;
 
 use crate::baseline::Baseline;
 use crate::end_to_end::array::run_once;
 use crate::end_to_end::cluster::{self, Cluster};
+use crate::end_to_end::specs;
 use crate::report::row::{Distribution, Row};
 use crate::report::{Report, Size};
 
@@ -41,7 +42,9 @@ async fn measure(cluster: &Cluster, directory: &Path, rounds: usize, report: &mu
     // The first run fills the node's cache.
     let client = cluster.client()?;
     let first = client.run(&Box::pin(run_job(&client)).await?).await?;
-    report.note("runtime", &first.images.first().context("the run has no image")?.runtimes.join(", "));
+    let image = first.images.first().context("the run has no image")?;
+    let runtimes = Vec::from_iter(image.runtimes().map(|runtime| runtime.to_string()));
+    report.note("runtime", &runtimes.join(", "));
 
     // The two take turns, so that other load on the host affects both alike.
     let mut berth = Vec::new();
@@ -65,9 +68,9 @@ async fn measure(cluster: &Cluster, directory: &Path, rounds: usize, report: &mu
 
 /// Runs the job to its end, and returns the run's ID.
 async fn run_job(client: &Client) -> Result<String> {
-    let spec = berth_client::parse_spec("container.yaml", SPEC)?;
-    let run = client.submit(Submit::spec(spec).start()).await?.run.context("no run was started")?;
+    let spec = specs::parse("container.yaml", SPEC)?;
+    let run = client.submit(specs::submit(spec).start()).await?.run.context("no run was started")?;
     let end = client.wait(&*run).await?;
-    ensure!(end.succeeded(), "{}", end.reason);
+    ensure!(end.succeeded(), "{:?}", end.reason);
     Ok(run)
 }

@@ -5,11 +5,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use berth_client::{Client, JobSpec, RunFilter, Submit};
+use berth_client::api::RunCause;
+use berth_client::{Client, RunFilter, time};
+use berth_types::job_spec::JobSpec;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 
 use crate::baseline;
 use crate::end_to_end::cluster::Cluster;
+use crate::end_to_end::specs;
 use crate::report::row::{Distribution, Row};
 use crate::report::{Report, Size};
 
@@ -53,11 +56,11 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
 }
 
 async fn measure(client: &Client, duration: Duration) -> Result<(Distribution, Distribution, Distribution)> {
-    client.submit(Submit::spec(job_spec("probe", "")?)).await?;
+    client.submit(specs::submit(job_spec("probe", "")?)).await?;
     let idle = requests(client, duration).await?;
     let submit = |number: usize| async move {
         let schedule = "schedule: { every: 1s, catch_up: all }\nconcurrency: unlimited\n";
-        client.submit(Submit::spec(job_spec(&format!("job-{number}"), schedule)?)).await?;
+        client.submit(specs::submit(job_spec(&format!("job-{number}"), schedule)?)).await?;
         anyhow::Ok(())
     };
     futures_util::stream::iter((0..JOBS).map(submit)).buffer_unordered(IN_FLIGHT).try_collect::<()>().await?;
@@ -65,9 +68,14 @@ async fn measure(client: &Client, duration: Duration) -> Result<(Distribution, D
     let busy = requests(client, duration).await?;
     let expected = usize::try_from(duration.as_secs())? * JOBS;
     let runs = client.runs(RunFilter::default()).take(expected).try_collect::<Vec<_>>().await?;
-    let during_load = runs.iter().filter(|run| run.cause == "schedule" && run.logical_date_ms >= started_ms);
-    let delays =
-        during_load.map(|run| Duration::from_millis(run.created_ms.saturating_sub(run.logical_date_ms)));
+    let during_load = runs.iter().filter(|run| {
+        run.cause() == RunCause::Schedule && time::timestamp_ms(run.logical_date) >= started_ms
+    });
+    let delays = during_load.map(|run| {
+        Duration::from_millis(
+            time::timestamp_ms(run.created_at).saturating_sub(time::timestamp_ms(run.logical_date)),
+        )
+    });
     Ok((idle, busy, Distribution::new(delays.collect())))
 }
 
@@ -82,7 +90,7 @@ async fn requests(client: &Client, duration: Duration) -> Result<Distribution> {
         } else {
             let priority = format!("priority: {}\n", latencies.len() % 100);
             client
-                .submit(Submit::spec(job_spec("probe", &priority)?))
+                .submit(specs::submit(job_spec("probe", &priority)?))
                 .await
                 .context("a submission failed")?;
         }
@@ -96,5 +104,5 @@ fn job_spec(name: &str, extra: &str) -> Result<JobSpec> {
     let text = format!(
         "apiVersion: berth/v1\nkind: Job\nname: {name}\n{extra}tasks:\n  - name: only\n    container: {{ image: none }}\n"
     );
-    Ok(berth_client::parse_spec(name, &text)?)
+    specs::parse(name, &text)
 }

@@ -4,10 +4,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use berth_client::{Client, Submit};
+use berth_client::Client;
 
 use crate::baseline::Baseline;
 use crate::end_to_end::cluster::{self, Cluster};
+use crate::end_to_end::specs;
 use crate::report::row::Row;
 use crate::report::{Report, Size};
 
@@ -47,10 +48,9 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
 async fn seconds(client: &Client, tasks: &str) -> Result<f64> {
     let text = format!("{{ apiVersion: berth/v1, kind: Job, name: group, tasks: {tasks} }}");
     let started = Instant::now();
-    let submitted =
-        client.submit(Submit::spec(berth_client::parse_spec("group.yaml", &text)?).start()).await?;
+    let submitted = client.submit(specs::submit(specs::parse("group.yaml", &text)?).start()).await?;
     let end =
         tokio::time::timeout(TIMEOUT, client.wait(&*submitted.run.context("no run was started")?)).await??;
-    ensure!(end.succeeded(), "{}", end.reason);
+    ensure!(end.succeeded(), "{:?}", end.reason);
     Ok(started.elapsed().as_secs_f64())
 }

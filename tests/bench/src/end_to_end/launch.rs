@@ -10,13 +10,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use berth_client::api::run_event::Kind;
-use berth_client::{Client, JobSpec, RunFilter, Submit, WatchFilter, WatchMessage};
+use berth_client::{Client, RunFilter, WatchFilter, WatchMessage, time};
+use berth_types::job_spec::JobSpec;
 use futures_util::StreamExt as _;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::baseline;
 use crate::end_to_end::cluster::{Cluster, CpuTime};
+use crate::end_to_end::specs;
 use crate::report::row::{Distribution, Row, short};
 use crate::report::{Report, Size};
 
@@ -85,7 +87,7 @@ fn job_spec(name: &str, command: &str) -> Result<JobSpec> {
         "apiVersion: berth/v1\nkind: Job\nname: {name}\ntenant: default\ntasks:\n  - name: only\n    exec: {{ command: \
          {command} }}\n    resources: {{ cpu: 10m, memory: 16Mi }}\n"
     );
-    Ok(berth_client::parse_spec(name, &text)?)
+    specs::parse(name, &text)
 }
 
 /// Latencies of jobs that are submitted one at a time.
@@ -105,7 +107,7 @@ async fn run_sequentially(client: &Client, jobs: usize) -> Result<Latencies> {
     for number in 0..jobs {
         let spec = job_spec(&format!("single-{number}"), "[\"/bin/sleep\", \"0.1\"]")?;
         let start = Instant::now();
-        let submitted = client.submit(Submit::spec(spec).start()).await?;
+        let submitted = client.submit(specs::submit(spec).start()).await?;
         acknowledged.push(start.elapsed());
         let run = submitted.run.context("no run was started")?;
         let mut created = None;
@@ -118,8 +120,8 @@ async fn run_sequentially(client: &Client, jobs: usize) -> Result<Latencies> {
                 continue;
             }
             match event.kind() {
-                Kind::RunCreated => created = Some(event.time_ms),
-                Kind::AttemptStarted => started = Some(event.time_ms),
+                Kind::RunCreated => created = event.time.map(time::timestamp_ms),
+                Kind::AttemptStarted => started = event.time.map(time::timestamp_ms),
                 Kind::RunEnded => break,
                 _ => {}
             }
@@ -148,7 +150,7 @@ async fn run_concurrently(cluster: &Cluster, client: &Client, jobs: usize) -> Re
         let permits = Arc::clone(&permits);
         submissions.spawn(async move {
             let _permit = permits.acquire().await;
-            client.submit(Submit::spec(spec).start()).await
+            client.submit(specs::submit(spec).start()).await
         });
     }
     let mut ended = HashSet::new();

@@ -52,7 +52,7 @@ impl Nodes {
     pub(crate) async fn start(count: usize, servers: &[String], token: Option<&str>) -> Result<Nodes> {
         open_files::raise()?;
         let dialer = match token.and_then(|token| bearer::split_token(token).1) {
-            Some(ca) => Dialer::trusting(ca.parse().ok().context("invalid token")?, None)?,
+            Some(ca) => berth_tls::dialer(ca.parse().ok().context("invalid token")?, None)?,
             None => Dialer::Plain,
         };
         let credentials = Credentials { dialer, bearer: Bearer::new(token)? };

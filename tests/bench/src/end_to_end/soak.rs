@@ -11,13 +11,15 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::{Client, JobSpec, RetentionUpdate, Submit};
+use berth_client::{Client, RetentionUpdate};
 use berth_raft::config::SnapshotPolicy;
+use berth_types::job_spec::JobSpec;
 use berth_types::model::DEFAULT_TENANT;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::baseline::Baseline;
 use crate::end_to_end::cluster::{self, Cluster};
+use crate::end_to_end::specs;
 use crate::report::row::{Kind, Row};
 use crate::report::{Report, Size};
 
@@ -86,7 +88,7 @@ async fn soak(
     client.set_state_memory(STATE_MEMORY).await?;
     let retention = Some(RUN_RETENTION);
     client.set_retention(RetentionUpdate { succeeded: retention, failed: retention, bytes: None }).await?;
-    Box::pin(client.submit(Submit::spec(job("scheduled", SCHEDULED)?))).await?;
+    Box::pin(client.submit(specs::submit(job("scheduled", SCHEDULED)?))).await?;
     let padding = padding()?;
 
     let mut ticks = interval(ROUND_INTERVAL);
@@ -127,7 +129,7 @@ async fn run_round(client: &Client, number: usize, padding: &JobSpec) -> Result<
     ] {
         let run = start(client, spec).await?;
         let end = Box::pin(client.wait(&*run)).await?;
-        ensure!(end.succeeded() == is_success, "run {run} ended unexpectedly: {}", end.reason);
+        ensure!(end.succeeded() == is_success, "run {run} ended unexpectedly: {:?}", end.reason);
     }
     client.cancel(&*sleeping).await?;
     Box::pin(client.wait(&*sleeping)).await?;
@@ -135,18 +137,18 @@ async fn run_round(client: &Client, number: usize, padding: &JobSpec) -> Result<
         client.delete_job(DEFAULT_TENANT, name).await?;
     }
     for _ in 0..PADDINGS_PER_ROUND {
-        Box::pin(client.submit(Submit::spec(padding.clone()))).await?;
+        Box::pin(client.submit(specs::submit(padding.clone()))).await?;
     }
     Ok(())
 }
 
 async fn start(client: &Client, spec: JobSpec) -> Result<String> {
-    Box::pin(client.submit(Submit::spec(spec).start())).await?.run.context("no run was started")
+    Box::pin(client.submit(specs::submit(spec).start())).await?.run.context("no run was started")
 }
 
 fn job(name: &str, fields: &str) -> Result<JobSpec> {
     let text = format!("apiVersion: berth/v1\nkind: Job\nname: {name}\ntenant: {DEFAULT_TENANT}\n{fields}\n");
-    Ok(berth_client::parse_spec(name, &text)?)
+    specs::parse(name, &text)
 }
 
 fn one_task(name: &str, command: &str, attempts: u32) -> Result<JobSpec> {

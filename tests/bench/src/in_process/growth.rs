@@ -100,9 +100,7 @@ fn jobs(cluster: &mut Cluster, count: u32) -> Result<()> {
 /// Creates tenants one by one, and runs a job in each.
 fn tenants(cluster: &mut Cluster, count: u32) -> Result<()> {
     let names = || (0..count).map(|number| format!("tenant-{number}"));
-    cluster.apply(
-        names().map(|name| Command::ApplyTenants { tenants: vec![TenantInTree::new(&name)], force: false }),
-    );
+    cluster.apply(names().map(|name| Command::replace_tenants(vec![TenantInTree::new(&name)], false)));
     cluster.start(names().map(|tenant| JobSpec { tenant, ..one_task("job") }));
     cluster.finish_tasks(count, "")
 }

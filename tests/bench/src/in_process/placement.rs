@@ -117,7 +117,7 @@ fn cluster(nodes: u64) -> Result<State> {
         tenant
     });
     let tenants = children.chain((0..PARENTS).map(|at| TenantInTree::new(&format!("p{at}")))).collect();
-    execute(&mut state, Command::ApplyTenants { tenants, force: false })?;
+    execute(&mut state, Command::replace_tenants(tenants, false))?;
     Ok(state)
 }
 

@@ -53,7 +53,7 @@ fn exit_code_reflects_run_result() {
         check_directory_is_applied_atomically(cluster)?;
         check_deleted_job_retains_runs(cluster)?;
         check_cancelled_run_has_cancelled_steps(cluster)?;
-        check_hint_when_cluster_is_lost(cluster)
+        check_wait_outlasts_lost_cluster(cluster)
     });
 }
 
@@ -68,9 +68,10 @@ fn check_cancelled_run_has_cancelled_steps(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn check_hint_when_cluster_is_lost(cluster: &mut Cluster) -> Result<()> {
+fn check_wait_outlasts_lost_cluster(cluster: &mut Cluster) -> Result<()> {
     let mut command = cluster.command();
     let command = command.args(["job", "run", "long.yaml", "--wait", "--request-timeout", "3s"]);
+    let command = command.args(["--timeout", "20s"]);
     let mut waiting = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
     let mut stderr_reader = BufReader::new(waiting.stderr.take().context("stderr is not piped")?);
     let mut first = String::new();
@@ -82,7 +83,8 @@ fn check_hint_when_cluster_is_lost(cluster: &mut Cluster) -> Result<()> {
     let mut stderr = Vec::new();
     stderr_reader.read_to_end(&mut stderr)?;
     let output = Output { status: waiting.wait()?, stdout: Vec::new(), stderr };
-    check_output(&output, 7, &["the run is not affected", "berth run wait "])
+    let timed_out = 8;
+    check_output(&output, timed_out, &["lost contact with the cluster"])
 }
 
 fn check_json_output(cluster: &Cluster) -> Result<()> {

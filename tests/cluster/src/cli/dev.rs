@@ -9,7 +9,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::{Client, Config, Submit};
+use berth_client::{Client, Config};
 use berth_test_support::{require_root, skip};
 
 use crate::cli::command_line::check_output;
@@ -159,7 +159,7 @@ fn rootless_task_is_sandboxed_and_allows_exec() {
         let client = Client::connect(Config::new([&listen]))?;
         let spec = specs::shell("look", 1, "100m", "echo mine > note; sleep 300")?;
         let run = until("a run", READY_TIMEOUT, async || {
-            Ok(Some(client.submit(Submit::spec(spec.clone()).start()).await?))
+            Ok(Some(client.submit(specs::submit(spec.clone()).start()).await?))
         });
         run.await?;
         let exec = |script: &str| -> Result<Output> {
@@ -209,7 +209,7 @@ async fn start_tasks(listen: &str, temporary: &Path) -> Result<Vec<berth_shim::r
     let client = Client::connect(Config::new([listen]))?;
     let spec = specs::shell("long", TASKS, "100m", "sleep 300")?;
     until("a run", READY_TIMEOUT, async || {
-        Ok(Some(client.submit(Submit::spec(spec.clone()).start()).await?))
+        Ok(Some(client.submit(specs::submit(spec.clone()).start()).await?))
     })
     .await?;
     until("running tasks", READY_TIMEOUT, async || {

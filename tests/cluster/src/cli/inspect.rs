@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::{Submit, TaskFilter};
+use berth_client::TaskFilter;
 use berth_test_support::require_root;
 
 use crate::harness::cluster::{Cluster, with_cluster};
@@ -22,7 +22,7 @@ async fn start_running_task(cluster: &mut Cluster, line: &str) -> Result<String>
     cluster.wait_for_node("a").await?;
     let client = cluster.client()?;
     let spec = specs::shell("host", 1, "100m", &format!("{line}; echo ready; exec sleep 300"))?;
-    let run = client.submit(Submit::spec(spec).start()).await?.run.unwrap_or_default();
+    let run = client.submit(specs::submit(spec).start()).await?.run.unwrap_or_default();
     until("the task", TIMEOUT, async || {
         let log = cluster.berth(&["logs", &run])?;
         Ok(log.stdout.ends_with(b"ready\n").then_some(()))

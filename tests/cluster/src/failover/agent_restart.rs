@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use berth_client::TaskFilter;
 use berth_client::api::end_reason::Kind;
-use berth_client::{EndReason, Submit, TaskFilter};
 
 use crate::harness::attempts;
 use crate::harness::cluster::with_cluster;
@@ -36,7 +36,7 @@ fn tasks_survive_agent_kill_with_correct_exit_codes() {
             dir.display()
         );
         let client = cluster.client()?;
-        let submit = Submit::spec(specs::shell("fifty", TASKS, "100m", &script)?).start();
+        let submit = specs::submit(specs::shell("fifty", TASKS, "100m", &script)?).start();
         let run = client.submit(submit).await?.run.context("no run was started")?;
         let total = usize::try_from(TASKS)?;
         let before = until("fifty running tasks", MINUTE, async || {
@@ -72,7 +72,8 @@ fn tasks_survive_agent_kill_with_correct_exit_codes() {
         open_gate(&dir.join("second"))?;
 
         let result = client.wait(&run).await?;
-        ensure!(result.reason.to_string().contains("failed"), "{}", result.reason);
+        let reason = specs::end_reason(&result)?;
+        ensure!(reason.to_string().contains("failed"), "{reason}");
         let mut exits = BTreeMap::new();
         for task in client.tasks(&run, TaskFilter::default()).collect().await? {
             ensure!(
@@ -113,7 +114,7 @@ fn array_of_short_tasks_runs_each_index_once_despite_agent_kills() {
             &format!("echo $BERTH_TASK_INDEX >> {}/ran", dir.display()),
         )?;
         let client = cluster.client()?;
-        let run = client.submit(Submit::spec(spec).start()).await?.run.context("no run was started")?;
+        let run = client.submit(specs::submit(spec).start()).await?.run.context("no run was started")?;
         let ran = || fs::read_to_string(dir.join("ran")).unwrap_or_default();
         for progress in [50, 200, 350] {
             until(
@@ -126,7 +127,7 @@ fn array_of_short_tasks_runs_each_index_once_despite_agent_kills() {
             cluster.start_agent(agent)?;
         }
         let result = client.wait(&run).await?;
-        ensure!(result.reason == EndReason::Succeeded, "{}", result.reason);
+        ensure!(result.succeeded(), "{:?}", result.reason);
         let mut indexes = ran().lines().map(str::parse).collect::<Result<Vec<usize>, _>>()?;
         indexes.sort_unstable();
         ensure!(indexes == Vec::from_iter(0..COUNT), "{indexes:?}");
@@ -150,9 +151,9 @@ fn hung_docker_engine_at_startup_does_not_affect_exec_tasks() {
         ensure!(Command::new("mkfifo").arg(&gate).status()?.success());
         let client = cluster.client()?;
         let script = format!(": < {}", gate.display());
-        let submit = Submit::spec(specs::shell("waits", 1, "100m", &script)?).start();
+        let submit = specs::submit(specs::shell("waits", 1, "100m", &script)?).start();
         let run = client.submit(submit).await?.run.context("no run was started")?;
-        client.submit(Submit::spec(specs::container("hangs")?).start()).await?;
+        client.submit(specs::submit(specs::container("hangs")?).start()).await?;
         until("a running task and a starting container", MINUTE, async || {
             let both = attempts::running(&data)?.len() == 1 && attempts::containers(&data) == 1;
             Ok(both.then_some(()))
@@ -175,7 +176,7 @@ fn hung_docker_engine_at_startup_does_not_affect_exec_tasks() {
         println!("the agent registered {:?} after starting", started.elapsed());
         open_gate(&gate)?;
         let result = client.wait(&run).await?;
-        ensure!(result.reason == EndReason::Succeeded, "{}", result.reason);
+        ensure!(result.succeeded(), "{:?}", result.reason);
         for task in client.tasks(&run, TaskFilter::default()).collect().await? {
             ensure!(task.attempts.len() == 1, "unexpected retries: {:?}", task.attempts);
         }

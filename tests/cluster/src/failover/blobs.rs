@@ -7,8 +7,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::{Digest, Upload};
+use berth_client::Upload;
 use berth_test_support::require_root;
+use berth_types::blob::Digest;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
@@ -144,7 +145,7 @@ fn corrupt_copies_are_replaced_and_lost_blobs_are_reported() {
             obstacles.push(file.with_extension("partial"));
         }
         let client = cluster.client()?;
-        ensure!(client.read_blob("default", large.parse()?).await?.len() == 3 << 20);
+        ensure!(client.read_blob("default", &large).await?.len() == 3 << 20);
         let refusal =
             client.remove_member(cluster.servers[holder].id).await.err().context("it was removed")?;
         ensure!(refusal.to_string().contains("still copying"), "{refusal}");

@@ -7,7 +7,6 @@ use std::time::Duration;
 use crate::size;
 use anyhow::{Context as _, ensure};
 use berth_client::api::NodeState;
-use berth_client::{EndReason, Submit};
 
 use crate::harness::attempts;
 use crate::harness::cluster::with_cluster;
@@ -29,7 +28,7 @@ fn restarts_during_launch_neither_lose_nor_duplicate_tasks() {
         let start_log = cluster.directory("results")?.join("starts");
         let script = format!("echo $BERTH_TASK_INDEX $BERTH_ATTEMPT >> {}", start_log.display());
         let spec = specs::shell("busy", u32::try_from(tasks)?, "200m", &script)?;
-        let run = client.submit(Submit::spec(spec).start()).await?.run.context("no run was started")?;
+        let run = client.submit(specs::submit(spec).start()).await?.run.context("no run was started")?;
         let started = || fs::read_to_string(&start_log).unwrap_or_default().lines().count();
         for restart in 0..restarts {
             // Wait for a few more tasks to start, so that the restart happens while the agent is launching
@@ -48,7 +47,7 @@ fn restarts_during_launch_neither_lose_nor_duplicate_tasks() {
             cluster.start_agent(agent)?;
         }
         let result = client.wait(&run).await?;
-        ensure!(result.reason == EndReason::Succeeded, "{}", result.reason);
+        ensure!(result.succeeded(), "{:?}", result.reason);
         let starts = fs::read_to_string(&start_log)?;
         let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
         starts.lines().for_each(|attempt| *counts.entry(attempt).or_default() += 1);
@@ -67,7 +66,7 @@ fn node_stays_ready_during_burst_of_short_tasks() {
         cluster.wait_for_node("a").await?;
         let client = cluster.client()?;
         let spec = specs::shell("burst", u32::try_from(tasks)?, "1m", ":")?;
-        let run = client.submit(Submit::spec(spec).start()).await?.run.context("no run was started")?;
+        let run = client.submit(specs::submit(spec).start()).await?.run.context("no run was started")?;
         until("the burst to finish", 30 * MINUTE, async || {
             let node = client.node("a").await?;
             assert_eq!((node.state(), node.unhealthy), (NodeState::Ready, None), "the node must stay ready");

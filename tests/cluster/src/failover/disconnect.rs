@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::{AttemptView, NodeState};
-use berth_client::{Client, Submit, TaskFilter};
+use berth_client::{Client, TaskFilter};
 use berth_test_support::require_root;
 
 use crate::harness::attempts;
@@ -20,7 +20,7 @@ fn task_on_disconnected_node_is_rescheduled_once_node_is_declared_dead() {
         let disconnected = cluster.add_agent("silent", "200m")?;
         cluster.wait_for_node("silent").await?;
         let client = cluster.client()?;
-        let submit = Submit::spec(specs::shell("waits", 1, "200m", "sleep 600")?).start();
+        let submit = specs::submit(specs::shell("waits", 1, "200m", "sleep 600")?).start();
         let run = client.submit(submit).await?.run.context("no run was started")?;
         until("a running task", MINUTE, async || {
             Ok((attempts::running(&cluster.agents[disconnected].data_dir)?.len() == 1).then_some(()))
@@ -82,7 +82,7 @@ fn task_is_frozen_during_an_outage_of_the_servers_and_then_finishes() {
         let finish = cluster.directory("outage")?.join("finish");
         let script = format!("until [ -e {} ]; do sleep 0.1; done", finish.display());
         let client = cluster.client()?;
-        let submit = Submit::spec(specs::shell("waits", 1, "200m", &script)?).start();
+        let submit = specs::submit(specs::shell("waits", 1, "200m", &script)?).start();
         let run = client.submit(submit).await?.run.context("no run was started")?;
         let task = until("a running task", MINUTE, async || {
             Ok(attempts::running(&cluster.agents[agent].data_dir)?.into_values().next())

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::Submit;
 use berth_client::api::MemberRole;
 use serde_json::Value;
 
@@ -90,7 +89,7 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
 async fn register_jobs(cluster: &Cluster, name: &str) -> Result<()> {
     let client = cluster.client()?;
     for number in 0..20 {
-        client.submit(Submit::spec(specs::shell(&format!("{name}-{number}"), 1, "100m", "true")?)).await?;
+        client.submit(specs::submit(specs::shell(&format!("{name}-{number}"), 1, "100m", "true")?)).await?;
     }
     Ok(())
 }

@@ -6,8 +6,7 @@ use std::fs;
 use std::process::{Output, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::JobSpec;
-use berth_types::job_spec::VolumeMount;
+use berth_types::job_spec::{JobSpec, VolumeMount};
 use berth_types::time::Millis;
 use serde_json::Value;
 

@@ -7,7 +7,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use crate::size;
 use anyhow::{Context as _, Result, ensure};
-use berth_client::{Client, EndReason, RunFilter, Submit};
+use berth_client::api::SkipReason;
+use berth_client::{Client, RunFilter, time};
+use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
 use crate::harness::cluster::with_cluster;
@@ -32,7 +34,7 @@ fn each_scheduled_time_runs_once_across_leader_kills() {
         for job in 0..JOBS {
             let mut spec = specs::shell(&name(job), 1, "10m", &script)?;
             spec.schedule = Some(specs::every_without_gaps(interval(job)));
-            client.submit(Submit::spec(spec)).await?;
+            client.submit(specs::submit(spec)).await?;
         }
         let ran = || fs::read_to_string(&run_log).unwrap_or_default().lines().count();
         for _ in 0..kills {
@@ -51,7 +53,10 @@ fn each_scheduled_time_runs_once_across_leader_kills() {
         for job in 0..JOBS {
             until("the schedule to catch up", MINUTE, async || {
                 let latest = client.job_with_history("default", &name(job), 0, 1).await?.outcomes;
-                Ok(latest.iter().any(|due| due.logical_date_ms >= kills_ended_ms).then_some(()))
+                Ok(latest
+                    .iter()
+                    .any(|due| time::timestamp_ms(due.logical_date) >= kills_ended_ms)
+                    .then_some(()))
             })
             .await?;
             client.pause_job("default", &name(job), "paused for verification", None).await?;
@@ -87,12 +92,13 @@ fn interval(job: u64) -> Millis {
 async fn check_history(client: &Client, job: u64, kills_ended_ms: u64) -> Result<usize> {
     let mut history = client.job_with_history("default", &name(job), 0, 1000).await?.outcomes;
     // Another time may have become due just before the pause.
-    if history.first().is_some_and(|due| due.skipped == "superseded" && due.logical_date_ms > kills_ended_ms)
-    {
+    if history.first().is_some_and(|due| {
+        due.skipped() == SkipReason::Superseded && time::timestamp_ms(due.logical_date) > kills_ended_ms
+    }) {
         history.remove(0);
     }
     for pair in history.windows(2) {
-        let gap = pair[0].logical_date_ms - pair[1].logical_date_ms;
+        let gap = time::timestamp_ms(pair[0].logical_date) - time::timestamp_ms(pair[1].logical_date);
         ensure!(
             gap == interval(job).0,
             "{}: gap of {gap} ms between {:?} and {:?}",
@@ -102,7 +108,7 @@ async fn check_history(client: &Client, job: u64, kills_ended_ms: u64) -> Result
         );
     }
     for due in &history {
-        ensure!(due.skipped.is_empty() && due.count == 1, "{}: {due:?}", name(job));
+        ensure!(due.skipped() == SkipReason::Unspecified && due.count == 1, "{}: {due:?}", name(job));
         let run = client.run(&due.run).await?;
         let reason = run.reason.context("the run has not finished")?;
         let reason = berth_proto::convert::reason::from_proto(reason)?;

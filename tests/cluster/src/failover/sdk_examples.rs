@@ -54,7 +54,7 @@ fn sdk_examples_survive_leader_kill() {
             ensure!(seen.contains(line), "`{line}` not found in:\n{seen}");
         }
         let client = cluster.client()?;
-        until("the run to finish", EXIT_TIMEOUT, async || Ok(client.run(&run).await?.ended_ms)).await?;
+        until("the run to finish", EXIT_TIMEOUT, async || Ok(client.run(&run).await?.ended_at)).await?;
         Ok(())
     });
 }

@@ -52,7 +52,7 @@ fn compile_library(directory: &Path) -> Result<PathBuf> {
 
 async fn create_tenant(cluster: &Cluster, name: &str) -> Result<()> {
     let client = cluster.client()?;
-    let tenant = TenantSpec { name: name.to_owned(), weight: 1, ..TenantSpec::default() };
+    let tenant = TenantSpec { name: name.to_owned(), ..TenantSpec::default() };
     let what = format!("tenant {name} to be created");
     until(&what, WRITE_TIMEOUT, async || Ok(Some(client.apply_tenant(tenant.clone()).await?))).await
 }

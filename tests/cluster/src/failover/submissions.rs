@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::{Client, Submit, TaskFilter};
+use berth_client::{Client, TaskFilter};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -99,7 +99,7 @@ async fn submit(client: &Client, job: usize, written: &Path) -> Result<Accepted>
     let script = format!("echo ${{run.id}} ${{attempt}} >> {}/{job}", written.display());
     let spec = specs::shell(&format!("job-{job}"), 1, "50m", &script)?;
     let sent_at = Instant::now();
-    let submitted = client.submit(Submit::spec(spec).start()).await?;
+    let submitted = client.submit(specs::submit(spec).start()).await?;
     let run = submitted.run.context("no run was started")?;
     Ok(Accepted { job, run, sent_at, acknowledged_at: Instant::now() })
 }
@@ -107,7 +107,7 @@ async fn submit(client: &Client, job: usize, written: &Path) -> Result<Accepted>
 async fn check_all_ran_once(client: &Client, accepted: &[Accepted], written: &Path) -> Result<()> {
     for Accepted { job, run, .. } in accepted {
         let result = client.wait(run).await.with_context(|| format!("cannot wait for accepted job {job}"))?;
-        ensure!(result.succeeded(), "job {job}: {}", result.reason);
+        ensure!(result.succeeded(), "job {job}: {:?}", result.reason);
         let lines = fs::read_to_string(written.join(job.to_string()))?;
         ensure!(lines == format!("{run} 1\n"), "job {job} wrote {lines:?}");
         let tasks = client.tasks(run, TaskFilter::default()).collect().await?;

@@ -71,7 +71,7 @@ fn word_count_survives_leader_and_agent_kill() {
         // An attempt whose assignment was in flight when the agent was killed never starts, and is replaced
         // by a new one.
         for task in client.tasks(&run, TaskFilter::default()).collect().await? {
-            let starts = task.attempts.iter().filter(|attempt| attempt.started_ms.is_some()).count();
+            let starts = task.attempts.iter().filter(|attempt| attempt.started_at.is_some()).count();
             ensure!(starts == 1, "{}[{}] started {starts} times: {:?}", task.name, task.index, task.attempts);
         }
         let mut started = BTreeSet::new();

@@ -127,7 +127,7 @@ impl Cluster {
             return Ok(());
         }
         let client = self.client()?;
-        let tenant = TenantSpec { name: "default".to_owned(), weight: 1, ..TenantSpec::default() };
+        let tenant = TenantSpec { name: "default".to_owned(), ..TenantSpec::default() };
         until("the first write", READY_TIMEOUT, async || Ok(Some(client.apply_tenant(tenant.clone()).await?)))
             .await
     }

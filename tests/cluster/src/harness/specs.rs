@@ -3,13 +3,32 @@
 use std::fs;
 use std::path::Path;
 
-use anyhow::Result;
-use berth_client::JobSpec;
+use anyhow::{Result, anyhow};
+use berth_client::{RunResult, Submit};
+use berth_proto::convert;
 use berth_types::fixtures;
-use berth_types::job_spec::{CatchUp, Missed, Overlap, Schedule};
+use berth_types::job_spec::{CatchUp, JobSpec, Missed, Overlap, Schedule};
+use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
 use crate::harness::programs;
+
+/// Parses a spec without a server. `name` identifies it in errors.
+pub(crate) fn parse(name: &str, text: &str) -> Result<JobSpec> {
+    let parsed = berth_spec::parse(text.as_bytes(), name)
+        .map_err(|report| anyhow!("cannot parse {name}: {:?}", report.diagnostics))?;
+    Ok(parsed.job)
+}
+
+/// Returns a request that registers the job.
+pub(crate) fn submit(spec: JobSpec) -> Submit {
+    Submit::spec(convert::job_spec::to_proto(&spec))
+}
+
+/// Returns the reason why a run ended, in the form that the CLI prints.
+pub(crate) fn end_reason(result: &RunResult) -> Result<EndReason> {
+    Ok(convert::reason::from_proto(result.reason.clone())?)
+}
 
 /// A job with one step of `count` tasks that each run a shell script.
 pub(crate) fn shell(name: &str, count: u32, cpu: &str, script: &str) -> Result<JobSpec> {
@@ -19,7 +38,7 @@ pub(crate) fn shell(name: &str, count: u32, cpu: &str, script: &str) -> Result<J
         "apiVersion: berth/v1\nkind: Job\nname: {name}\ntenant: default\ntasks:\n  - name: work\n    count: {count}\n    \
          exec: {{ command: [\"sh\", \"-c\", {script}] }}\n    resources: {{ cpu: {cpu}, memory: 16Mi }}\n"
     );
-    Ok(berth_client::parse_spec(name, &text)?)
+    parse(name, &text)
 }
 
 /// A schedule that runs every scheduled time, including those missed during an outage.
@@ -34,7 +53,7 @@ pub(crate) fn container(name: &str) -> Result<JobSpec> {
         "apiVersion: berth/v1\nkind: Job\nname: {name}\ntenant: default\ntasks:\n  - name: work\n    \
          container: {{ image: \"berth-any:1\" }}\n    resources: {{ cpu: 100m, memory: 16Mi }}\n"
     );
-    Ok(berth_client::parse_spec(name, &text)?)
+    parse(name, &text)
 }
 
 /// Copies the word count example, with its scripts and texts, into a directory.

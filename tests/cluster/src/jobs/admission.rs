@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use anyhow::{Result, ensure};
-use berth_client::Submit;
 use berth_client::api::TenantSpec;
 use serde_json::Value;
 
@@ -22,15 +21,16 @@ fn rejects_unschedulable_jobs_and_queues_jobs_over_quota() {
         cluster.wait_for_node("a").await?;
         let client = cluster.client()?;
         let limit = BTreeMap::from([("cpu".to_owned(), 1000)]);
-        client
-            .apply_tenant(TenantSpec { name: "small".into(), weight: 1, limit, ..TenantSpec::default() })
-            .await?;
+        client.apply_tenant(TenantSpec { name: "small".into(), limit, ..TenantSpec::default() }).await?;
 
         check_never_fits(cluster, "small", "1500m", &["tenant small is limited to 1", "1500m cpu"])?;
         check_never_fits(cluster, "default", "64", &["the largest node has 2", "64 cpu"])?;
-        let error = client.submit(Submit::spec(specs::shell("sdk", 1, "64", "true")?)).await;
+        let error = client.submit(specs::submit(specs::shell("sdk", 1, "64", "true")?)).await;
         let error = error.expect_err("SDK submissions are rejected too");
-        ensure!(error.code() == "E802" && error.to_string().contains("the largest node has 2"), "{error}");
+        ensure!(
+            error.code() == Some("E802") && error.to_string().contains("the largest node has 2"),
+            "{error}"
+        );
         check_out_of_range(cluster)?;
         check_queued_over_quota(cluster).await
     });

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::Submit;
 use berth_types::fixtures::every;
 use berth_types::job_spec::{Deadline, Notify, Overlap};
 use berth_types::time::Millis;
@@ -35,7 +34,7 @@ fn failure_notification_survives_receiver_errors_and_leader_kill() {
         let mut spec = specs::shell("nightly", 1, "100m", "echo begins; echo no space left >&2; exit 3")?;
         spec.notify = Some(vec![Notify::always("ops")]);
         let client = cluster.client()?;
-        let run = client.submit(Submit::spec(spec).start()).await?.run.context("no run was started")?;
+        let run = client.submit(specs::submit(spec).start()).await?.run.context("no run was started")?;
         let first = until("the first delivery attempt", RUN_TIMEOUT, async || {
             Ok(receiver.received().first().cloned())
         })
@@ -89,7 +88,7 @@ fn tests_channel_and_resends_before_next_retry() {
         cluster.wait_for_node("a").await?;
         let mut spec = specs::shell("nightly", 1, "100m", "exit 3")?;
         spec.notify = Some(vec![Notify::always("ops")]);
-        cluster.client()?.submit(Submit::spec(spec).start()).await?;
+        cluster.client()?.submit(specs::submit(spec).start()).await?;
         let failed = ["notify", "deliveries", "--failed", "--job", "nightly", "-o", "json"];
         // After three failures, the next retry is 20 s away.
         until("three delivery attempts", DELIVERY_TIMEOUT, async || {
@@ -123,12 +122,12 @@ fn late_run_triggers_notification_and_is_cancelled() {
         spec.notify = Some(vec![Notify::always("ops")]);
         spec.deadline = Some(Deadline { after: Millis::from_secs(2), cancel: true });
         let client = cluster.client()?;
-        let run = client.submit(Submit::spec(spec).start()).await?.run.context("no run was started")?;
+        let run = client.submit(specs::submit(spec).start()).await?.run.context("no run was started")?;
         let notification =
             until("the notification", RUN_TIMEOUT, async || Ok(receiver.received().first().cloned())).await?;
         let event: Value = serde_json::from_slice(&notification.body)?;
         ensure!(event["type"] == "berth.job.late" && event["data"]["run"] == run, "{event}");
-        let reason = client.wait(&run).await?.reason.to_string();
+        let reason = specs::end_reason(&client.wait(&run).await?)?.to_string();
         ensure!(reason == "cancelled(by its deadline)", "{reason}");
         Ok(())
     });
@@ -145,7 +144,7 @@ fn stalled_job_is_reported_everywhere() {
         spec.schedule = Some(every(Millis::from_secs(1), Overlap::Skip));
         spec.notify = Some(vec![Notify::always("ops")]);
         let client = cluster.client()?;
-        client.submit(Submit::spec(spec)).await?;
+        client.submit(specs::submit(spec)).await?;
 
         let message =
             until("the notification", DELIVERY_TIMEOUT, async || Ok(receiver.received().first().cloned()))

@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
 
 use anyhow::ensure;
-use berth_client::Submit;
 use berth_types::id::RunId;
 
 use crate::harness::cluster::with_cluster;
@@ -15,7 +14,7 @@ use crate::harness::waiting::until;
 fn removes_only_idle_directories_of_unknown_runs() {
     with_cluster(1, async |cluster| {
         let spec = specs::shell("known", 1, "10m", "true")?;
-        let known = cluster.client()?.submit(Submit::spec(spec).start()).await?.run.unwrap_or_default();
+        let known = cluster.client()?.submit(specs::submit(spec).start()).await?.run.unwrap_or_default();
         let create_dir = |name: String, days: u64| {
             let path = cluster.shared().join(name);
             fs::create_dir_all(&path)?;

@@ -4,7 +4,6 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::ensure;
-use berth_client::Submit;
 use berth_test_support::require_root;
 use berth_types::job_spec::VolumeMount;
 
@@ -32,9 +31,9 @@ fn volume_persists_on_its_node_until_deleted() {
             let path = "/data".to_owned();
             spec.tasks[0].volumes =
                 vec![VolumeMount { name: "orders".into(), path, read_only: false, shared: false }];
-            let run = client.submit(Submit::spec(spec).start()).await?.run.unwrap_or_default();
+            let run = client.submit(specs::submit(spec).start()).await?.run.unwrap_or_default();
             let result = client.wait(&*run).await?;
-            ensure!(result.succeeded(), "{}", result.reason);
+            ensure!(result.succeeded(), "{:?}", result.reason);
         }
         ensure!(fs::read_to_string(results.join("4"))? == "1\n2\n3\n4\n");
 

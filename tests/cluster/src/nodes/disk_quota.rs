@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::TenantSpec;
-use berth_client::{EndReason, JobSpec, Submit};
 use berth_test_support::require_root;
-use berth_types::job_spec::VolumeMount;
+use berth_types::job_spec::{JobSpec, VolumeMount};
+use berth_types::reason::EndReason;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
 use nix::sys::statvfs::statvfs;
@@ -135,9 +135,7 @@ fn with_small_node(test: impl AsyncFnOnce(&mut Cluster, &Path) -> Result<()>) {
         cluster.agents[0].own_disk = true;
         cluster.start_agent(0)?;
         let client = cluster.client()?;
-        client
-            .apply_tenant(TenantSpec { name: GREEDY.to_owned(), weight: 1, ..TenantSpec::default() })
-            .await?;
+        client.apply_tenant(TenantSpec { name: GREEDY.to_owned(), ..TenantSpec::default() }).await?;
         until("the node", TIMEOUT, async || {
             Ok(client.node("a").await?.facts.filter(|facts| facts.shared.is_none()))
         })
@@ -199,13 +197,13 @@ fn with_volume(mut spec: JobSpec, read_only: bool) -> JobSpec {
 }
 
 async fn start(cluster: &Cluster, spec: JobSpec) -> Result<String> {
-    cluster.client()?.submit(Submit::spec(spec).start()).await?.run.context("a run")
+    cluster.client()?.submit(specs::submit(spec).start()).await?.run.context("a run")
 }
 
 async fn check_result(cluster: &Cluster, run: &str, expected: EndReason) -> Result<()> {
     let result = timeout(TIMEOUT, cluster.client()?.wait(run)).await;
     ensure!(
-        matches!(result, Ok(Ok(result)) if result.reason == expected),
+        matches!(result, Ok(Ok(result)) if specs::end_reason(&result)? == expected),
         "expected {expected}: {}",
         show_run(cluster, run)?
     );

@@ -4,7 +4,6 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::Submit;
 use berth_types::job_spec::JobSpec;
 
 use crate::cli::command_line::check_output;
@@ -49,7 +48,7 @@ fn c17_guarantee_is_reclaimed_despite_leader_kill_during_grace_period() {
             anyhow::Ok(spec)
         };
         let lines = |file| fs::read_to_string(dir.join(file)).unwrap_or_default().lines().count();
-        let lab = client.submit(Submit::spec(job("lab", 4)?).start()).await?.run.context("no run")?;
+        let lab = client.submit(specs::submit(job("lab", 4)?).start()).await?.run.context("no run")?;
         until("lab to borrow resources", MINUTE, async || Ok((lines("lab") == 4).then_some(()))).await?;
 
         let file = dir.join("shop.yaml");
@@ -61,7 +60,7 @@ fn c17_guarantee_is_reclaimed_despite_leader_kill_during_grace_period() {
             &["WOULD START", "work[3]", "reclaim", "would wait"],
         )?;
         ensure!(client.why(&lab, None).await?.preempted == 0);
-        let shop = client.submit(Submit::spec(job("shop", 3)?).start()).await?.run.context("no run")?;
+        let shop = client.submit(specs::submit(job("shop", 3)?).start()).await?.run.context("no run")?;
         until("two signals", MINUTE, async || Ok((lines("signaled") == 2).then_some(()))).await?;
         cluster.kill_server(cluster.leader().await?)?;
         check_command(cluster, "why shop/job/work", 0, &["preemption in progress", "lab: cpu 2"])?;

@@ -2,7 +2,6 @@
 //! allocator.
 
 use anyhow::ensure;
-use berth_client::Submit;
 
 use crate::harness::cluster::with_cluster;
 use crate::harness::specs;
@@ -13,9 +12,9 @@ fn task_may_use_huge_pages() {
         cluster.add_agent("a", "4")?;
         let spec = specs::shell("pages", 1, "10m", "! grep THP_enabled:.0 /proc/self/status")?;
         let client = cluster.client()?;
-        let run = client.submit(Submit::spec(spec).start()).await?.run.unwrap_or_default();
+        let run = client.submit(specs::submit(spec).start()).await?.run.unwrap_or_default();
         let result = client.wait(&*run).await?;
-        ensure!(result.succeeded(), "{}", result.reason);
+        ensure!(result.succeeded(), "{:?}", result.reason);
         Ok(())
     });
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::{Client, Submit};
+use berth_client::Client;
 
 use crate::harness::cluster::with_cluster;
 use crate::harness::specs;
@@ -20,7 +20,7 @@ fn new_node_takes_backlog_and_removed_name_can_be_reused() {
         }
         let client = cluster.client()?;
         let backlog = specs::shell("backlog", 500, "100m", "sleep 1")?;
-        let run = client.submit(Submit::spec(backlog).start()).await?.run.context("no run was started")?;
+        let run = client.submit(specs::submit(backlog).start()).await?.run.context("no run was started")?;
         until("two busy nodes", MINUTE, async || {
             Ok(some(is_busy(&client, "a").await? && is_busy(&client, "b").await?))
         })

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::Submit;
 use berth_client::api::InstanceState;
 
 use crate::cli::command_line::check_output;
@@ -32,7 +31,7 @@ fn pool_scales_with_queue_despite_leader_and_instance_failures() {
         let work =
             format!("cd {}; umask 0; echo >> starts; until [ -e end ]; do sleep 0.1; done", dir.display());
         let spec = specs::shell("work", 4, "500m", &work)?;
-        let run = client.submit(Submit::spec(spec).start()).await?.run.context("no run was started")?;
+        let run = client.submit(specs::submit(spec).start()).await?.run.context("no run was started")?;
 
         // Kill the leader while its two provider calls are in flight. The next leader repeats both calls, and
         // all four calls complete.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::Submit;
 
 use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
 use crate::harness::specs;
@@ -18,7 +17,7 @@ fn failed_run_and_lost_node_are_logged_and_counted_once() {
         let client = cluster.client()?;
         let metrics = cluster.servers[0].metrics;
         for (name, line) in [("good", "true"), ("bad", "false")] {
-            let submitted = client.submit(Submit::spec(specs::shell(name, 1, "10m", line)?).start()).await?;
+            let submitted = client.submit(specs::submit(specs::shell(name, 1, "10m", line)?).start()).await?;
             client.wait(&submitted.run.context("a run")?).await?;
         }
         cluster.kill_agent(0)?;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::Submit;
 use serde_json::Value;
 
 use crate::harness::cluster::{Cluster, READY_TIMEOUT, with_cluster};
+use crate::harness::specs;
 use crate::harness::waiting::until;
 
 /// The filter that `docs/guides/monitoring.md` recommends.
@@ -124,10 +124,10 @@ async fn run_job(cluster: &mut Cluster, env: &[(&'static str, &'static str)]) ->
     cluster.add_agent("a", "2")?;
     cluster.wait_for_node("a").await?;
     let client = cluster.client()?;
-    let submit = Submit::spec(berth_client::parse_spec("traced", JOB)?).start();
+    let submit = specs::submit(specs::parse("traced", JOB)?).start();
     let run = client.submit(submit).await?.run.context("no run was started")?;
     let result = client.wait(&run).await?;
-    ensure!(result.succeeded(), "{}", result.reason);
+    ensure!(result.succeeded(), "{:?}", result.reason);
     Ok(run)
 }
 

@@ -18,7 +18,7 @@ fn enables_tls_on_running_cluster_without_losing_work() {
         let client = cluster.client()?;
         let starts = cluster.directory("work")?.join("starts");
         let spec = specs::shell("long", 1, "100m", &format!("echo x >> {}; sleep 3600", starts.display()))?;
-        let run = client.submit(berth_client::Submit::spec(spec).start()).await?.run.context("a run")?;
+        let run = client.submit(specs::submit(spec).start()).await?.run.context("a run")?;
         let started = || std::fs::read_to_string(&starts).unwrap_or_default();
         until("a task", READY_TIMEOUT, async || Ok((started() == "x\n").then_some(()))).await?;
 
@@ -81,8 +81,8 @@ fn enables_tls_on_running_cluster_without_losing_work() {
         let view = local.run(&run).await?;
         ensure!(view.steps[0].live == 1 && started() == "x\n", "the task did not keep running: {view:?}");
         let second = specs::shell("short", 1, "100m", "true")?;
-        let second = local.submit(berth_client::Submit::spec(second).start()).await?.run.context("a run")?;
-        ensure!(local.wait(&second).await?.reason.is_success(), "the agent lost contact");
+        let second = local.submit(specs::submit(second).start()).await?.run.context("a run")?;
+        ensure!(local.wait(&second).await?.succeeded(), "the agent lost contact");
         let status_output =
             cluster.command().args(["operator", "status"]).env("BERTH_SERVER", &socket).output()?;
         ensure!(!String::from_utf8_lossy(&status_output.stdout).contains("insecure"), "{status_output:?}");

@@ -6,13 +6,16 @@ mod siblings;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::{Client, Config, JobSpec, Submit};
+use berth_client::{Client, Config};
+use berth_proto::convert::job_spec;
+use berth_types::job_spec::JobSpec;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_only_cluster;
 use crate::harness::secure_cluster::SecureServer;
+use crate::harness::specs;
 use attacks::{Attack, Attacker};
 
 /// How long one of the good tenant's runs may take. It only keeps a stalled cluster from hanging the test.
@@ -96,24 +99,24 @@ async fn add_tenant(secure: &SecureServer, name: &str, flags: &[&str]) -> Result
 /// Runs jobs, reads and writes as a good tenant, and returns the latency of each request. Fails if `monitor`
 /// sees that the node is unhealthy or has had to register again.
 async fn work(client: &Client, tenant: &str, monitor: &Client, duration: Duration) -> Result<Vec<Duration>> {
-    let spec = JobSpec { tenant: tenant.to_owned(), ..berth_client::parse_spec("work", GOOD_JOB)? };
+    let spec = JobSpec { tenant: tenant.to_owned(), ..specs::parse("work", GOOD_JOB)? };
     let began = Instant::now();
     let mut latencies = Vec::new();
     let epoch = monitor.node("n1").await?.epoch;
     while began.elapsed() < duration {
         let submitted =
-            timed(&mut latencies, Box::pin(client.submit(Submit::spec(spec.clone()).start()))).await?;
+            timed(&mut latencies, Box::pin(client.submit(specs::submit(spec.clone()).start()))).await?;
         for _ in 0..REQUESTS_PER_RUN {
             timed(&mut latencies, client.jobs(Some(tenant)).collect()).await?;
             let node = monitor.node("n1").await?;
             ensure!(node.unhealthy.is_none() && node.epoch == epoch, "{node:?}");
         }
-        timed(&mut latencies, Box::pin(client.validate(&spec))).await?;
+        timed(&mut latencies, Box::pin(client.validate(&job_spec::to_proto(&spec)))).await?;
         timed(&mut latencies, client.set_secret(tenant, "new", "battery-staple")).await?;
         timed(&mut latencies, client.delete_secret(tenant, "new", false)).await?;
         let run = submitted.run.context("no run was started")?;
         let result = tokio::time::timeout(RUN_TIMEOUT, client.wait(run.as_str())).await??;
-        ensure!(result.succeeded(), "run {run} ended: {}", result.reason);
+        ensure!(result.succeeded(), "run {run} ended: {:?}", result.reason);
     }
     Ok(latencies)
 }

@@ -5,7 +5,8 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::{Client, Config, HostKey};
+use berth_client::{Client, Config};
+use berth_tls::HostKey;
 use serde_json::Value;
 
 use super::{CONFLICT, check_tasks_kept_running, lines, start_work, ticks};
@@ -78,9 +79,10 @@ async fn check_each_time_ran_once(sites: &Sites) -> Result<()> {
 
 async fn joining_cannot_impersonate_a_standby(sites: &Sites) -> Result<()> {
     let client = Client::connect(Config::new([sites.hosts.socket(1)]))?;
+    let key = HostKey::create()?;
     for (member, expected) in [(None, "already in use"), (Some(4), "already joined")] {
         let joined =
-            client.join_server(&format!("{}:7071", address(4)), member, true, &HostKey::create()?).await;
+            client.join_server(&format!("{}:7071", address(4)), member, true, key.public_key()).await;
         let error = joined.err().context("a certificate was issued")?.to_string();
         ensure!(error.contains(expected), "{error}");
     }

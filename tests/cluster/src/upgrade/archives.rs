@@ -9,14 +9,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::{Client, JobSpec, RetentionUpdate, Submit};
+use berth_client::{Client, RetentionUpdate};
 use berth_daemon::metrics::{Health, Registry};
 use berth_daemon::tasks::Tasks;
 use berth_raft::config::Settings;
 use berth_scheduler::config::{Bootstrap, Config};
 use berth_scheduler::server::Server;
 use berth_test_support::require_root;
-use berth_types::job_spec::VolumeMount;
+use berth_types::job_spec::{JobSpec, VolumeMount};
 use nix::unistd::Uid;
 use tokio::time::timeout;
 
@@ -77,7 +77,8 @@ async fn check_archive(cluster: &mut Cluster, archive: &Path) -> Result<()> {
     for line in fs::read_to_string(cluster.path().join(RUNS))?.lines() {
         let (run, expected) = line.split_once(' ').context("expected a run ID and a result")?;
         let result = timeout(READY_TIMEOUT, client.wait(run)).await??;
-        ensure!(result.reason.as_str() == expected, "run {run}: {}", result.reason);
+        let reason = specs::end_reason(&result)?;
+        ensure!(reason.as_str() == expected, "run {run}: {reason}");
     }
     let again = cluster.berth(&["job", "run", "yearly", "--wait"])?;
     ensure!(again.status.success(), "{again:?}");
@@ -117,8 +118,8 @@ async fn create_history(cluster: &mut Cluster) -> Result<Vec<String>> {
     let client = cluster.client()?;
     let century = Some(Duration::from_hours(100 * 365 * 24));
     client.set_retention(RetentionUpdate { succeeded: century, failed: century, bytes: None }).await?;
-    let yearly = berth_client::parse_spec("yearly", YEARLY)?;
-    Box::pin(client.submit(Submit::spec(yearly.clone()))).await?;
+    let yearly = specs::parse("yearly", YEARLY)?;
+    Box::pin(client.submit(specs::submit(yearly.clone()))).await?;
     let mut runs = vec![
         run(&client, yearly).await?,
         run(&client, with_volume("write", "echo kept > /data/word")?).await?,
@@ -132,7 +133,7 @@ async fn create_history(cluster: &mut Cluster) -> Result<Vec<String>> {
     // This directory is not archived, so the task would fail if a later release restarted it.
     let gate = cluster.directory("gate")?;
     let line = format!("cd {} && until [ -e open ]; do sleep 0.1; done", gate.display());
-    let unreported = client.submit(Submit::spec(specs::shell("unheard", 1, "10m", &line)?).start()).await?;
+    let unreported = client.submit(specs::submit(specs::shell("unheard", 1, "10m", &line)?).start()).await?;
     runs.push(format!("{} succeeded", unreported.run.context("a run")?));
     let agent = cluster.agents[0].data_dir.clone();
     let (name, _) =
@@ -164,6 +165,7 @@ async fn take_snapshot(cluster: &Cluster) -> Result<()> {
         peer_listen: stopped.peers,
         insecure: true,
         init_tls: false,
+        grpc_certificate: None,
         bootstrap: Bootstrap::Initial {
             cluster: "kept".into(),
             id: 1,
@@ -210,8 +212,9 @@ fn append(archive: &mut tar::Builder<Vec<u8>>, root: &Path, path: &Path) -> Resu
 
 /// Runs a job, and returns its line for [`RUNS`].
 async fn run(client: &Client, spec: JobSpec) -> Result<String> {
-    let run = client.submit(Submit::spec(spec).start()).await?.run.context("a run")?;
-    Ok(format!("{run} {}", timeout(READY_TIMEOUT, client.wait(&run)).await??.reason.as_str()))
+    let run = client.submit(specs::submit(spec).start()).await?.run.context("a run")?;
+    let result = timeout(READY_TIMEOUT, client.wait(&run)).await??;
+    Ok(format!("{run} {}", specs::end_reason(&result)?.as_str()))
 }
 
 fn with_volume(name: &str, line: &str) -> Result<JobSpec> {

@@ -40,10 +40,12 @@ fn build() -> Result<PathBuf> {
 
 fn edits() -> Vec<Edit> {
     let version = format!("[workspace.package]\nversion = \"{}", env!("CARGO_PKG_VERSION"));
+    let api_requirement = format!("path = \"proto/api\", version = \"{}", env!("CARGO_PKG_VERSION"));
     let constant = |level| format!("pub const MAX_SUPPORTED: u32 = {level};");
     let release = [
         // A different version and name also stop Cargo from overwriting the real build's files.
         ("Cargo.toml", version.clone(), format!("{version}-next")),
+        ("Cargo.toml", api_requirement.clone(), format!("{api_requirement}-next")),
         ("cli/Cargo.toml", "name = \"berth\"".to_owned(), format!("name = \"{NAME}\"")),
         ("cli/Cargo.toml", "default-run = \"berth\"".to_owned(), String::new()),
         ("lib/types/src/encoding/level.rs", constant(level::MAX_SUPPORTED), constant(LEVEL)),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::TenantSpec;
-use berth_client::{Client, Config, Submit};
+use berth_client::{Client, Config, time};
 use berth_types::encoding::level::MAX_SUPPORTED;
 use berth_types::job_spec::Constraint;
 use tokio::time::timeout;
@@ -94,8 +94,12 @@ fn upgrade_rollback_and_upgrade_under_load_lose_nothing() {
         fs::write(cluster.path().join("lasting/end"), "")?;
         check_succeeds(cluster, &long_running).await?;
         cluster.wait_for_convergence().await?;
-        let relaxed =
-            cluster.status().await?.into_iter().flatten().filter(|status| status.stop_after_s == 1_200);
+        let relaxed = cluster
+            .status()
+            .await?
+            .into_iter()
+            .flatten()
+            .filter(|status| time::duration_ms(status.stop_after) == 1_200_000);
         ensure!(relaxed.count() == 3, "every server must apply the new command exactly once");
         Ok(())
     });
@@ -140,7 +144,7 @@ async fn recreate_cluster(cluster: &mut Cluster, programs: [&Path; 3]) -> Result
     }
     (0..3).try_for_each(|at| cluster.start_server(at))?;
     cluster.leader().await?;
-    let tenant = TenantSpec { name: "default".to_owned(), weight: 1, ..TenantSpec::default() };
+    let tenant = TenantSpec { name: "default".to_owned(), ..TenantSpec::default() };
     cluster.client()?.apply_tenant(tenant).await?;
     cluster.wait_for_convergence().await
 }
@@ -153,7 +157,7 @@ async fn start_long_running_tasks(cluster: &Cluster) -> Result<String> {
         format!("cd {} && mkdir ${{task.index}} && until [ -e end ]; do sleep 0.2; done", dir.display());
     let mut spec = specs::shell("lasting", 2, "10m", &line)?;
     spec.tasks[0].one_per_node = true;
-    let run = cluster.client()?.submit(Submit::spec(spec).start()).await?.run.context("a run")?;
+    let run = cluster.client()?.submit(specs::submit(spec).start()).await?.run.context("a run")?;
     for agent in &cluster.agents {
         until("a long-running task", TIMEOUT, async || Ok(attempts::running(&agent.data_dir)?.pop_first()))
             .await?;
@@ -170,7 +174,7 @@ async fn check_new_field_waits_for_upgraded_agent(
     // The agent on the old release still gets tasks that do not use the new field.
     let mut ordinary = specs::shell("usual", 2, "10m", "true")?;
     ordinary.tasks[0].constraints = vec![Constraint::parse("name == b").map_err(anyhow::Error::msg)?];
-    let ordinary = cluster.client()?.submit(Submit::spec(ordinary).start()).await?.run.context("a run")?;
+    let ordinary = cluster.client()?.submit(specs::submit(ordinary).start()).await?.run.context("a run")?;
     check_succeeds(cluster, &ordinary).await?;
     let shown = run_ok(cluster, 0, &format!("run show {run}"))?;
     ensure!(shown.contains(&format!("1 does not meet `berth.level >= {NEXT}`")), "{shown}");
@@ -255,7 +259,7 @@ async fn level(cluster: &Cluster) -> Result<u32> {
 
 async fn check_succeeds(cluster: &Cluster, run: &str) -> Result<()> {
     let result = timeout(TIMEOUT, cluster.client()?.wait(run)).await??;
-    ensure!(result.succeeded(), "run {run}: {}", result.reason);
+    ensure!(result.succeeded(), "run {run}: {:?}", result.reason);
     Ok(())
 }
 

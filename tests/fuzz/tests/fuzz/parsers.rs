@@ -187,7 +187,8 @@ fn hostile_business_calendars_are_safe() {
     check_parser(&["mon,tue 2027-01-01,2027-12-24"], |text| {
         let list = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
         let (weekdays, holidays) = text.split_once(' ').unwrap_or((text, ""));
-        BusinessCalendar::parse(&list(weekdays), &list(holidays)).is_ok()
+        BusinessCalendar::parse(&list(weekdays), &list(holidays))
+            .is_ok_and(|calendar| calendar.check().is_ok())
     });
 }
 

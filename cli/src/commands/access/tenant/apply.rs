@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use berth_client::Client;
-use berth_client::api::Notify;
+use berth_client::api::{Notify, TenantSpec};
 use berth_proto::convert::{self, notify, tenant};
 use berth_types::command::TenantInTree;
-use berth_types::model::TenantPolicy;
 use berth_types::resources::{CPU, MEMORY, NamedResources};
 use clap::Args;
 use serde_json::{Value, json};
 
+use crate::args::mask;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;
@@ -117,27 +117,15 @@ impl Apply {
         let limits: Vec<_> =
             self.settings.limit.iter().filter_map(|(name, limit)| Some((name.clone(), (*limit)?))).collect();
         check_limits(session, client, &limits).await?;
+
+        let paths = if from_file.is_some() { vec!["*".to_owned()] } else { self.settings.paths() };
         let tenants = match from_file {
             Some(tenants) => tenants,
             None => vec![self.settings.change(before(self.name.as_deref().unwrap_or_default()))?],
         };
-        let is_plain =
-            |tenant: &TenantInTree| tenant.parent.is_empty() && tenant.policy == TenantPolicy::default();
-        match tenants.as_slice() {
-            // Use the older single-tenant API where possible. Unlike `apply_tenants`, it works before an
-            // upgrade is finalized.
-            [only]
-                if self.name.is_some()
-                    && !self.force
-                    && is_plain(only)
-                    && is_plain(&before(&only.spec.name)) =>
-            {
-                client.apply_tenant(tenant::to_proto(&only.spec)).await?;
-            }
-            all => {
-                client.apply_tenants(all.iter().map(tenant::in_tree_to_proto).collect(), self.force).await?
-            }
-        }
+        let specs = tenants.iter().map(|tenant| to_update(tenant, &paths)).collect();
+        client.apply_tenants(specs, &paths, self.force).await?;
+
         for warning in tenants.iter().flat_map(|tenant| warnings(&before(&tenant.spec.name), tenant)) {
             session.output.warn(&warning);
         }
@@ -148,7 +136,41 @@ impl Apply {
     }
 }
 
+/// Returns the message that changes only `paths` of a tenant.
+fn to_update(tenant: &TenantInTree, paths: &[String]) -> TenantSpec {
+    // Without a mask, the server would write every field that is set.
+    if paths.is_empty() {
+        return TenantSpec { name: tenant.spec.name.clone(), ..TenantSpec::default() };
+    }
+
+    tenant::to_proto(tenant)
+}
+
 impl Settings {
+    /// Returns the paths of the update mask for the given flags.
+    fn paths(&self) -> Vec<String> {
+        let mut paths = mask::paths([
+            ("parent", self.parent.is_some() || self.no_parent),
+            ("weight", self.weight.is_some()),
+            ("max_running", self.max_running.is_some()),
+            ("max_queued", self.max_queued.is_some()),
+            ("submissions_per_second", self.submissions_per_second.is_some()),
+            ("memory_overcommit", self.memory_overcommit.is_some()),
+            ("notify", !self.notify.is_empty() || self.no_notify),
+        ]);
+
+        for (field, amounts) in [
+            ("limit", &self.limit),
+            ("guarantee", &self.guarantee),
+            ("borrowing_limit", &self.borrowing_limit),
+            ("lending_limit", &self.lending_limit),
+        ] {
+            paths.extend(amounts.iter().map(|(resource, _)| format!("{field}.{resource}")));
+        }
+        paths.extend(self.no_limit.iter().map(|resource| format!("limit.{resource}")));
+        paths
+    }
+
     /// Applies the given flags to `tenant`, leaving its other settings unchanged.
     fn change(mut self, mut tenant: TenantInTree) -> Result<TenantInTree, Failure> {
         tenant.set_weight_milli(self.weight.unwrap_or(tenant.weight_milli()));
@@ -271,7 +293,7 @@ fn warnings(before: &TenantInTree, after: &TenantInTree) -> Vec<String> {
 
 /// Describes the change to a tenant, as text and as JSON.
 fn report(before: Option<&TenantInTree>, after: &TenantInTree) -> (String, Value) {
-    let spec = tenant::to_proto(&after.spec);
+    let spec = tenant::to_proto(after);
     let differences = before.unwrap_or(&TenantInTree::new(&spec.name)).diff(after);
     let outcome = match (before, differences.as_slice()) {
         (None, _) => "added",
@@ -292,8 +314,7 @@ fn report(before: Option<&TenantInTree>, after: &TenantInTree) -> (String, Value
     let json = json!({
         "tenant": spec.name,
         "added": before.is_none(),
-        "weight": spec.weight,
-        "weight_milli": after.weight_milli(),
+        "weight": json::render(&spec)["weight"],
         "limit": spec.limit,
         "notify": json::render_all(&spec.notify),
         "differences": differences.collect::<Vec<Value>>(),
@@ -335,7 +356,42 @@ mod tests {
 
     #[test]
     fn json_has_exact_weight() {
-        assert_eq!(report(None, &acme()).1["weight_milli"], 1500);
+        assert_eq!(report(None, &acme()).1["weight"], 1.5);
+    }
+
+    #[test]
+    fn update_keeps_a_concurrent_change_of_other_settings() {
+        let cases: [fn() -> Settings; 4] = [
+            Settings::default,
+            || limits(&["gpu=2", "cpu=none"]),
+            || Settings {
+                no_notify: true,
+                no_limit: vec![CPU.into()],
+                max_running: Some(None),
+                ..Settings::default()
+            },
+            || Settings {
+                parent: Some("top".into()),
+                weight: Some(2500),
+                guarantee: vec![(CPU.into(), Some(2000))],
+                borrowing_limit: vec![(CPU.into(), Some(1000))],
+                lending_limit: vec![(CPU.into(), Some(500))],
+                max_queued: Some(Some(7)),
+                submissions_per_second: Some(Some(9)),
+                memory_overcommit: Some(true),
+                ..Settings::default()
+            },
+        ];
+        let stored = || limits(&["memory=2Gi"]).change(acme()).unwrap();
+
+        for settings in cases {
+            let paths = settings().paths();
+            let sent = to_update(&settings().change(acme()).unwrap(), &paths);
+            let received = tenant::all_from_proto(vec![sent], Some(berth_client::FieldMask { paths }));
+            let (update, mask) = received.unwrap().remove(0);
+
+            assert_eq!(update.merged(stored(), &mask), settings().change(stored()).unwrap());
+        }
     }
 
     #[test]

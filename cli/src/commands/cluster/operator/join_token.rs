@@ -1,7 +1,7 @@
 //! `berth operator join-token`
 
-use berth_client::api::{MemberRole, NodeBinding};
-use berth_client::{Client, IdempotencyKey, JoinTerms, Role, TokenOptions};
+use berth_client::api::{MemberRole, Role};
+use berth_client::{Client, IdempotencyKey, JoinTerms, TokenOptions};
 use clap::{Args, ValueEnum};
 use serde_json::json;
 
@@ -38,10 +38,10 @@ impl CreateJoinToken {
     pub(crate) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         let CreateJoinToken { role, expires, node, binding } = self;
         let name_flag = node.as_ref().map(|node| format!(" --name {node}")).unwrap_or_default();
-        let binding = (!binding.is_empty()).then(|| binding.apply_to(NodeBinding::default()));
+        let binding = (!binding.is_empty()).then(|| binding.into_binding());
         let options = TokenOptions {
             tenant: String::new(),
-            name: format!("join-{}", &IdempotencyKey::random().to_string()[18..]),
+            name: format!("join-{}", &IdempotencyKey::random().to_string()[24..]),
             role: if role == JoinRole::Server { Role::Server } else { Role::Node },
             lifetime: Some(expires.get()),
         };

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use berth_client::api::{PlanPromotionReply, StandbysReply};
-use berth_client::{Client, Error};
+use berth_client::{Client, Error, time};
 use berth_types::time::Millis;
 use clap::Args;
 use serde_json::json;
@@ -90,9 +90,12 @@ impl Promote {
         }
         let started = Instant::now();
         let forecasts = resume::for_forecasts(client)?;
-        while started.elapsed() < self.wait_for_nodes.get()
-            && !forecasts.plan_resume(self.resume.catch_up).await?.disconnected_nodes.is_empty()
-        {
+        while started.elapsed() < self.wait_for_nodes.get() {
+            match forecasts.plan_resume(self.resume.catch_up).await {
+                Ok(forecast) if forecast.disconnected_nodes.is_empty() => break,
+                Err(error) if !error.is_retryable() => return Err(error.into()),
+                Ok(_) | Err(_) => {}
+            }
             sleep(POLL_INTERVAL).await;
         }
         let exit = self.resume.run(session, client).await?;
@@ -125,7 +128,7 @@ impl Promote {
 
 fn warn_of_risks(session: &Session, plan: &PlanPromotionReply, site: &StandbysReply) {
     let own = site.standbys.iter().find(|standby| standby.id == plan.member_id);
-    let blobs = match own.and_then(|own| own.blob_lag_ms) {
+    let blobs = match own.and_then(|own| own.blob_lag.map(time::duration_ms)) {
         Some(lag) => {
             format!("the uploads and large outputs of the last {}", Millis::from_secs(lag.div_ceil(1_000)))
         }
@@ -139,7 +142,7 @@ fn warn_of_risks(session: &Session, plan: &PlanPromotionReply, site: &StandbysRe
     for id in &plan.unreachable_standbys {
         session.output.warn(&format!("standby {id} does not respond, and may have a longer log"));
     }
-    if plan.plan.as_ref().and_then(|plan| plan.promotion.as_ref()?.fence_after_ms).is_none() {
+    if plan.plan.as_ref().and_then(|plan| plan.promotion.as_ref()?.fence_after).is_none() {
         session.output.warn(
             "`fence_after` is not set: if the other site is only cut off, both sites will run the same jobs and \
              elect their own service leaders until they can reach each other",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use berth_client::api::{DivergedJob, PendingRun, PlanResumeReply, SkippedTimes};
-use berth_client::{Client, Config};
+use berth_client::{Client, Config, time};
 use berth_spec::escape;
 use berth_types::time::{Millis, Timestamp};
 use clap::Args;
@@ -72,7 +72,8 @@ impl Resume {
     async fn forecast(&self, session: &Session, client: &Client) -> Result<PlanResumeReply, Failure> {
         loop {
             let forecast = client.plan_resume(self.catch_up).await?;
-            let wait_ms = forecast.promotion.as_ref().map_or(0, |promotion| promotion.fence_wait_ms);
+            let wait_ms =
+                forecast.promotion.as_ref().map_or(0, |promotion| time::duration_ms(promotion.fence_wait));
             if wait_ms == 0 || self.dry_run {
                 return Ok(forecast);
             }
@@ -89,7 +90,7 @@ pub(super) fn render(forecast: &PlanResumeReply) -> String {
     }
     let list = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     let mut text = key_values([
-        ("state as of", Timestamp(forecast.as_of_ms).rfc3339()),
+        ("state as of", Timestamp(time::timestamp_ms(forecast.as_of)).rfc3339()),
         ("nodes reported", list(&forecast.reported_nodes)),
         ("nodes not reported", list(&forecast.disconnected_nodes)),
         ("tasks still running", forecast.tasks_running.to_string()),
@@ -153,8 +154,8 @@ fn skipped(jobs: &[SkippedTimes]) -> String {
         table.row([
             format!("{}/{}", times.tenant, times.job),
             times.count.to_string(),
-            Timestamp(times.first_ms).rfc3339(),
-            Timestamp(times.last_ms).rfc3339(),
+            Timestamp(time::timestamp_ms(times.first_at)).rfc3339(),
+            Timestamp(time::timestamp_ms(times.last_at)).rfc3339(),
         ]);
     }
     table.render()
@@ -169,7 +170,7 @@ fn runs(runs: &[PendingRun]) -> String {
         table.row([
             format!("{}/{}", run.tenant, run.job),
             labels::short_id(&run.run).to_owned(),
-            Timestamp(run.logical_date_ms).rfc3339(),
+            Timestamp(time::timestamp_ms(run.logical_date)).rfc3339(),
             run.tasks.iter().map(task).collect::<Vec<_>>().join(", "),
         ]);
     }

@@ -92,7 +92,11 @@ impl SwitchOver {
                 shown = text;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
-            progress = client.switch_over(&to, Some(progress.progress_token)).await?;
+            match client.switch_over(&to, Some(progress.progress_token)).await {
+                Ok(newer) => progress = newer,
+                Err(error) if error.is_retryable() => session.output.warn(&Failure::from(error).summary()),
+                Err(error) => return Err(error.into()),
+            }
         }
         session.output.data(|| format!("switchover complete; voters: {ids}\n"), || json!({ "voters": to }))
     }

@@ -72,7 +72,7 @@ mod tests {
             members: vec![MemberRelease { id: 1, release: release(2) }],
             nodes: vec![NodeRelease { name: "n1".into(), release: release(1) }],
             possible_level: 2,
-            blocked_reason: String::new(),
+            ..UpgradeStatusReply::default()
         };
         insta::assert_snapshot!(render(&status), @r"
         NAME      RELEASE  LEVEL

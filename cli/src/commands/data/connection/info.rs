@@ -5,6 +5,7 @@ use std::fs::{self};
 use std::io;
 
 use berth_client::api::SecretView;
+use berth_client::time;
 use berth_types::job_spec::CONNECTION_PREFIX;
 use serde_json::{Value, json};
 
@@ -68,7 +69,7 @@ pub(super) async fn list(session: &Session, owner: &Owner) -> Result<Vec<Connect
         Some(ConnectionInfo {
             name,
             settings: secret.settings,
-            changed: Some((secret.changed_ms, secret.by)),
+            changed: Some((time::timestamp_ms(secret.changed_at), secret.by)),
         })
     };
     Ok(secrets.into_iter().filter_map(to_info).collect())

@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use berth_client::JobSpec;
 use berth_spec::{Parsed, Severity};
+use berth_types::job_spec::JobSpec;
 use clap::Args;
 use serde_json::{Value, json};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use berth_client::JobSpec;
 use berth_spec::{Code, Parsed, TODO, escape};
+use berth_types::job_spec::JobSpec;
 use berth_types::job_spec::template::Template;
 use serde_json::{Value, json};
 

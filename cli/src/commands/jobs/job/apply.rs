@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use berth_client::{Client, Error, IdempotencyKey, Submit, Submitted, Validation};
+use berth_proto::convert::job_spec;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
@@ -255,8 +256,11 @@ async fn plan(client: &Client, spec: &Spec, validation: &Validation) -> Result<(
         (true, Some(_)) => "would change",
     };
     // Templates and services have no run to simulate. Validation has reported what would be blocked.
-    let run =
-        if spec.is_template() || spec.service.is_some() { None } else { Some(client.plan(spec).await?) };
+    let run = if spec.is_template() || spec.service.is_some() {
+        None
+    } else {
+        Some(client.plan(&job_spec::to_proto(spec)).await?)
+    };
     let json = json!({
         "tenant": spec.tenant,
         "job": spec.name,

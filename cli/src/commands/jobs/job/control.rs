@@ -1,7 +1,7 @@
 //! `berth job pause | resume | delete | history`
 
 use berth_client::api::JobView;
-use berth_client::{Client, Error};
+use berth_client::{Client, Error, time};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};
 
@@ -106,9 +106,10 @@ pub(crate) async fn pause(session: &Session, Pause { jobs, note, until }: Pause)
         // Otherwise, `--until` would resume a job that someone has paused for another reason.
         if jobs.selector.is_some()
             && let Some(pause) = client.job(&tenant, &name, 0).await?.pause
-            && pause.until_ms.unwrap_or(u64::MAX) >= until_ms.unwrap_or(u64::MAX)
+            && pause.until.map_or(u64::MAX, time::timestamp_ms) >= until_ms.unwrap_or(u64::MAX)
         {
-            let json = json!({ "tenant": tenant, "job": name, "paused": true, "until_ms": pause.until_ms });
+            let until_ms = pause.until.map(time::timestamp_ms);
+            let json = json!({ "tenant": tenant, "job": name, "paused": true, "until_ms": until_ms });
             results.push(Ok((format!("{tenant}/{name}: already paused; unchanged\n"), json)));
             continue;
         }

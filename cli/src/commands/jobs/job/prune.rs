@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use berth_client::{Client, Error, JobSpec};
+use berth_client::{Client, Error};
+use berth_types::job_spec::JobSpec;
 use berth_types::name::pluralize;
 use serde_json::{Value, json};
 

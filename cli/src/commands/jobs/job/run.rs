@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use berth_client::api::wait_reason;
 use berth_client::{Client, Error, IdempotencyKey, Submit, Submitted};
+use berth_proto::convert::job_spec;
 use berth_types::job_spec::{JobSpec, Overlap, Schedule, TaskSpec};
 use berth_types::name::NAME_MAX;
 use clap::{Args, ValueHint};
@@ -277,7 +278,7 @@ pub(crate) async fn start(
             let (mut spec, mut validation) = batch.sorted()?.validate(session, client).await?.remove(0);
             let is_trial = validation.changes && Box::pin(rename_if_deployed(client, &mut spec)).await?;
             if is_trial {
-                validation = client.validate(&spec.parsed.job).await?;
+                validation = client.validate(&job_spec::to_proto(&spec.parsed.job)).await?;
             }
 
             let (submitted, mut warnings) =

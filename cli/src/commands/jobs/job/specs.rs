@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_client::{Client, Error, JobSpec, Submit, Submitted, Validation};
+use berth_client::{Client, Error, Submit, Submitted, Validation};
+use berth_proto::convert::job_spec;
 use berth_spec::{Diagnostic, Parsed};
-use berth_types::job_spec::{CALLED_BY_PATH, JobTriggers, UpstreamJobs};
+use berth_types::job_spec::{CALLED_BY_PATH, JobSpec, JobTriggers, UpstreamJobs};
 use serde_json::Value;
 
 use crate::commands::jobs::job::largest_node;
@@ -18,13 +19,13 @@ impl Spec {
     /// Validates the spec against the cluster. Upstream jobs in the same `batch` do not have to be registered
     /// yet.
     pub(crate) async fn check(&self, client: &Client, batch: &BatchTriggers) -> Result<Validation, Error> {
-        let triggers = batch.in_tenant(&self.parsed.job.tenant);
-        let validation = client.validate_in_batch(&self.parsed.job, triggers).await?;
+        let triggers = job_spec::batch_to_proto(batch.in_tenant(&self.parsed.job.tenant));
+        let validation = client.validate_in_batch(&job_spec::to_proto(&self.parsed.job), &triggers).await?;
         let missing_upstream = validation.violations.iter().any(|found| found.path.starts_with("after.jobs"));
         match without_batch_dependencies(&self.parsed.job, batch).filter(|_| missing_upstream) {
             Some(spec) => Ok(Validation {
                 changes: validation.changes,
-                ..client.validate_in_batch(&spec, triggers).await?
+                ..client.validate_in_batch(&job_spec::to_proto(&spec), &triggers).await?
             }),
             None => Ok(validation),
         }
@@ -54,7 +55,7 @@ impl Spec {
         if let Some(upload) = &self.upload {
             client.upload(&job.tenant, upload).await?;
         }
-        match client.submit(configure(Submit::spec(job.clone()))).await {
+        match client.submit(configure(Submit::spec(job_spec::to_proto(job)))).await {
             Ok(submitted) => Ok((submitted, self.print_warnings(session, validation))),
             Err(error) => Err(to_spec_failure(self.parsed, error)),
         }

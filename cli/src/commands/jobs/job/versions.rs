@@ -1,7 +1,8 @@
 //! `berth job versions | diff | rollback`
 
-use berth_client::{Client, Error, JobSpec};
+use berth_client::{Client, Error};
 use berth_spec::Change;
+use berth_types::job_spec::JobSpec;
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -10,6 +11,7 @@ use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;
 use crate::session::Session;
+use crate::spec_file;
 use crate::view::job as view;
 
 #[derive(Debug, Args)]
@@ -87,7 +89,8 @@ pub(super) fn compare(before: &JobSpec, after: &JobSpec) -> (String, Vec<Value>)
 
 async fn fetch(client: &Client, job: &JobArg, version: u64) -> Result<JobSpec, Failure> {
     let (tenant, name) = job.parts();
-    client.job_version(tenant, name, version).await.map_err(to_failure)
+    let spec = client.job_version(tenant, name, version).await.map_err(to_failure)?;
+    spec_file::from_api(spec)
 }
 
 fn to_failure(error: Error) -> Failure {

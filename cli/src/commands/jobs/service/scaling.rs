@@ -1,7 +1,7 @@
 //! Checks that a service reports the metric that it scales by. The values are not in the replicated state.
 
-use berth_client::api::ServiceView;
-use berth_client::{Client, RunRef};
+use berth_client::api::{ServiceInstanceState, ServiceView};
+use berth_client::{Client, RunRef, time};
 use berth_types::job_spec::ScaleTarget;
 
 use crate::commands::jobs::job::registered_spec;
@@ -11,8 +11,8 @@ pub(super) async fn missing_metric(client: &Client, service: &ServiceView) -> Op
     if service.scaling.is_empty() {
         return None;
     }
-    let ready = service.instances.iter().filter(|instance| instance.state == "ready");
-    let instance = ready.min_by_key(|instance| instance.since_ms)?;
+    let ready = service.instances.iter().filter(|instance| instance.state() == ServiceInstanceState::Ready);
+    let instance = ready.min_by_key(|instance| time::timestamp_ms(instance.since))?;
     let job = Box::pin(client.job(&service.tenant, &service.name, 0)).await.ok()?;
     let spec = registered_spec(&job).ok()??.service?;
     let Some(ScaleTarget::Metric { name, .. }) = &spec.replicas.autoscaling()?.target else { return None };

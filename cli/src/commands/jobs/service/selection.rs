@@ -1,6 +1,6 @@
 //! Resolves the names of services and their instances.
 
-use berth_client::api::{ServiceInstanceView, ServiceView};
+use berth_client::api::{ServiceInstanceState, ServiceInstanceView, ServiceView};
 use berth_client::{Client, Error};
 
 use crate::failure::Failure;
@@ -40,9 +40,9 @@ impl Selection {
 
     /// Chooses one instance: a ready one, else one with a process, else any, else the last that finished.
     pub(crate) fn choose(&self) -> Result<&ServiceInstanceView, Failure> {
-        let best = self.instances().min_by_key(|instance| match instance.state.as_str() {
-            "ready" => 0,
-            "starting" | "unready" => 1,
+        let best = self.instances().min_by_key(|instance| match instance.state() {
+            ServiceInstanceState::Ready => 0,
+            ServiceInstanceState::Starting | ServiceInstanceState::Unready => 1,
             _ => 2,
         });
         best.or_else(|| self.service.history.iter().find(|instance| self.includes(instance))).ok_or_else(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use berth_client::api::{ServiceFailureView, ServiceView};
+use berth_client::api::{ServiceFailureView, ServiceOutcome, ServiceView};
 use berth_client::{Client, LogQuery};
 use berth_spec::Code;
 use clap::Args;
@@ -72,9 +72,9 @@ impl WaitArgs {
                 return Err(Failure::silent(Exit::Interrupted));
             }
         };
-        match service.outcome.as_str() {
-            "succeeded" => Ok(service),
-            "superseded" => {
+        match service.outcome() {
+            ServiceOutcome::Succeeded => Ok(service),
+            ServiceOutcome::Superseded => {
                 let message = format!("the update of {tenant}/{name} was superseded by a later change");
                 Err(Failure::new(Exit::QuotaOrConflict, Code::Conflict, message).note(view::status(&service)))
             }

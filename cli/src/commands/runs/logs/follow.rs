@@ -130,7 +130,7 @@ impl<'a> Follower<'a> {
         if any_started || self.failure.is_some() {
             return Ok(());
         }
-        if let Some(failure) = self.logs.refer_to_child(&self.client.run(self.run).await?) {
+        if let Some(failure) = self.logs.refer_to_child(&self.client.reconnecting().run(self.run).await?) {
             return Err(failure);
         }
         let cause = self.tasks.values().find_map(|progress| progress.task.reason.as_ref());
@@ -143,9 +143,9 @@ impl<'a> Follower<'a> {
 
     /// Fetches the current tasks. Returns true if the run has finished.
     async fn catch_up(&mut self) -> Result<bool, Failure> {
-        let run = self.client.run(self.run).await?;
+        let run = self.client.reconnecting().run(self.run).await?;
         let filter = TaskFilter { task: self.step.clone(), index: self.index, ..TaskFilter::default() };
-        let mut tasks = self.client.tasks(self.run, filter);
+        let mut tasks = self.client.reconnecting().tasks(self.run, filter);
         while let Some(task) = tasks.next().await {
             self.observe(task?);
         }

@@ -26,7 +26,7 @@ impl TaskCursor {
         let started: Vec<u32> = task
             .attempts
             .iter()
-            .filter(|attempt| attempt.started_ms.is_some() && only.is_none_or(|only| only == attempt.number))
+            .filter(|attempt| attempt.started_at.is_some() && only.is_none_or(|only| only == attempt.number))
             .map(|attempt| attempt.number)
             .collect();
         if is_new {
@@ -54,7 +54,7 @@ mod tests {
     fn task(started: &[bool]) -> TaskView {
         let attempt = |(number, started): (u32, &bool)| AttemptView {
             number,
-            started_ms: started.then_some(1),
+            started_at: started.then_some(berth_client::time::timestamp(1)),
             ..AttemptView::default()
         };
         TaskView {

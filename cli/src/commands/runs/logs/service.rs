@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use berth_client::api::{ServiceInstanceView, ServiceView};
+use berth_client::api::{ServiceInstanceView, ServiceStatus, ServiceView};
 use berth_client::{Client, Error, LogFrom, LogQuery};
 use berth_spec::Code;
 use futures_util::stream::FuturesUnordered;
@@ -41,7 +41,7 @@ pub(super) async fn print(
     selection: &mut Selection,
     logs: &Logs,
 ) -> Result<Exit, Failure> {
-    if logs.follow && selection.service.status != "stopped" {
+    if logs.follow && selection.service.status() != ServiceStatus::Stopped {
         return follow(session, client, selection, logs).await;
     }
     let mut instances: Vec<_> = selection.instances().filter(|instance| instance.attempt.is_some()).collect();
@@ -115,8 +115,8 @@ async fn follow(
                 }
                 Ok(()) => {}
             },
-            _ = ticker.tick(), if !is_stopped => match client.service(&tenant, &name).await {
-                Ok(service) => (is_stopped, selection.service) = (service.status == "stopped", service),
+            _ = ticker.tick(), if !is_stopped => match client.reconnecting().service(&tenant, &name).await {
+                Ok(service) => (is_stopped, selection.service) = (service.status() == ServiceStatus::Stopped, service),
                 Err(Error::NotFound { .. }) => is_stopped = true,
                 Err(error) => return Err(error.into()),
             },

@@ -78,7 +78,7 @@ async fn only_waiting_run(client: &Client, latest: &RunView) -> Result<Option<Ru
         // A job can have thousands of queued runs, none of which has asked for anything.
         if listed.state() == RunState::Active {
             let run = client.run(&listed.id).await?;
-            if run.approvals.iter().any(|approval| approval.ended_ms.is_none()) {
+            if run.approvals.iter().any(|approval| approval.ended_at.is_none()) {
                 waiting.push(run);
             }
         }
@@ -95,7 +95,7 @@ async fn only_waiting_run(client: &Client, latest: &RunView) -> Result<Option<Ru
 }
 
 fn only_pending(run: &RunView) -> Result<&ApprovalView, Failure> {
-    let pending: Vec<_> = run.approvals.iter().filter(|approval| approval.ended_ms.is_none()).collect();
+    let pending: Vec<_> = run.approvals.iter().filter(|approval| approval.ended_at.is_none()).collect();
     let id = labels::short_id(&run.id);
     match pending[..] {
         [only] => Ok(only),

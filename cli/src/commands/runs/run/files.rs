@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Component, Path, PathBuf};
 
 use berth_client::api::{FileEntry, FileKind};
-use berth_client::{AttemptRef, Client, FileItem, FileOptions};
+use berth_client::{AttemptRef, Client, FileItem, FileOptions, time};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -217,7 +217,7 @@ fn table(entries: &[FileEntry]) -> String {
             FileKind::File => (units::bytes(entry.size), entry.path.clone()),
             kind => (kind_name(kind).to_owned(), entry.path.clone()),
         };
-        table.row([size, units::timestamp(entry.modified_ms), path]);
+        table.row([size, units::timestamp(time::timestamp_ms(entry.modified_at)), path]);
     }
     table.render()
 }
@@ -227,7 +227,7 @@ fn entry_json(entry: &FileEntry) -> Value {
         "path": entry.path,
         "kind": kind_name(entry.kind()),
         "size": entry.size,
-        "modified_ms": entry.modified_ms,
+        "modified_ms": time::timestamp_ms(entry.modified_at),
         "executable": entry.executable,
         "target": (!entry.target.is_empty()).then_some(&entry.target),
     })

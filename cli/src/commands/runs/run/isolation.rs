@@ -6,8 +6,8 @@ use berth_client::api::RunView;
 use berth_client::{Client, TaskFilter};
 use futures_util::StreamExt;
 
-use crate::output::labels;
 use crate::session::Session;
+use crate::spec_file;
 
 /// Number of tasks whose nodes are checked.
 const TASKS_MAX: usize = 10;
@@ -34,8 +34,9 @@ pub(super) async fn warn_if_reduced(session: &Session, client: &Client, run: &Ru
         return;
     }
     let Ok(Some(spec)) = client.run_spec(&run.id).await else { return };
+    let Ok(spec) = spec_file::from_api(spec) else { return };
     for (node, status) in degraded {
-        let executor = labels::executor(status.kind());
+        let executor = status.kind().to_string();
         let detail = &status.detail;
         if spec.tasks.iter().any(|task| task.executor().is_some_and(|kind| kind.as_str() == executor)) {
             session

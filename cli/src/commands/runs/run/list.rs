@@ -86,6 +86,7 @@ impl List {
     pub(super) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         let filter = self.filter();
         if self.watch && !session.output.is_json() && io::stdout().is_terminal() {
+            let client = client.reconnecting();
             loop {
                 let rows = usize::from(terminal::size().0).saturating_sub(2).min(self.limit);
                 let runs: Vec<RunView> = client.runs(filter.clone()).take(rows).try_collect().await?;

@@ -54,6 +54,7 @@ impl RunArg {
     /// Like [`RunArg::resolve`], but waits if only the resume of a restored cluster can tell whether the run exists.
     /// It repeats the whole lookup, because a name such as `db` is also an ID prefix, and must not have to wait.
     pub(crate) async fn resolve_waiting(&self, session: &Session, client: &Client) -> Result<Named, Failure> {
+        let client = &client.reconnecting();
         let mut named = self.resolve(client).await;
         if named.as_ref().is_err_and(Failure::is_awaiting_resume) {
             session.output.info("waiting for `berth operator resume`, which may recover the run");

@@ -4,7 +4,6 @@ use std::io::{self, IsTerminal};
 
 use berth_client::api::TaskView;
 use berth_client::{Client, TaskFilter};
-use berth_types::blob::Digest;
 use berth_types::model::Outputs;
 use clap::Args;
 use serde_json::json;
@@ -72,7 +71,7 @@ impl Output {
     }
 }
 
-fn file_of(task: &TaskView, value: &str) -> Option<Digest> {
+fn file_of<'a>(task: &'a TaskView, value: &str) -> Option<&'a str> {
     let digest = value.strip_prefix(Outputs::FILE_PREFIX)?;
-    task.output_files.iter().find(|file| *file == digest)?.parse().ok()
+    task.output_files.iter().find(|file| *file == digest).map(String::as_str)
 }

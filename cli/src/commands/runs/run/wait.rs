@@ -58,15 +58,7 @@ pub(crate) async fn wait(
     timeout: Option<Duration>,
     warnings: &[Value],
 ) -> Result<Exit, Failure> {
-    // Losing the connection to the cluster does not affect the run, so tell the user how to resume waiting.
-    let add_hint = |failure: Failure| match failure.exit() {
-        Exit::Unavailable => failure
-            .after_write(format!("cannot reach a leader while waiting for run {}", escape(run)))
-            .note(format!("the run is not affected; resume waiting with `berth run wait {}`", short_id(run)))
-            .note("to wait through a longer outage, such as a failover, raise `--request-timeout`"),
-        _ => failure,
-    };
-    match run_progress::follow(client, run, timeout, session.output.is_json()).await.map_err(add_hint)? {
+    match run_progress::follow(client, run, timeout, session.output.is_json()).await? {
         WaitOutcome::Ended(view) => print_result(session, client, &view, warnings).await,
         WaitOutcome::Interrupted => {
             session.output.info(&format!(

@@ -1,6 +1,7 @@
 //! `berth why SERVICE`: explains a failed update, and why instances are not ready.
 
 use berth_client::Client;
+use berth_client::api::{RolloutState, ServiceInstanceState};
 use berth_spec::escape;
 use serde_json::json;
 
@@ -16,11 +17,16 @@ pub(super) async fn explain(
     selection: &Selection,
 ) -> Result<Exit, Failure> {
     let service = &selection.service;
-    let update = service.update.as_ref().filter(|update| update.state != "done" && selection.index.is_none());
+    let update = service
+        .update
+        .as_ref()
+        .filter(|update| update.state() != RolloutState::Done && selection.index.is_none());
     let mut instances: Vec<_> = selection.instances().collect();
     if selection.index.is_none() {
         instances.retain(|instance| {
-            instance.state != "ready" || !instance.replaced.is_empty() || instance.last_failure.is_some()
+            instance.state() != ServiceInstanceState::Ready
+                || !instance.replaced.is_empty()
+                || instance.last_failure.is_some()
         });
     } else if instances.is_empty() {
         instances.push(selection.choose()?);
@@ -33,7 +39,7 @@ pub(super) async fn explain(
     let crashed = instances
         .iter()
         .filter(|instance| instance.last_failure.is_some())
-        .min_by_key(|instance| instance.state == "ready");
+        .min_by_key(|instance| instance.state() == ServiceInstanceState::Ready);
     let failure =
         crashed.and_then(|instance| instance.last_failure.as_ref()).or_else(|| update?.failure.as_ref());
     let mut output = Vec::new();
@@ -45,7 +51,8 @@ pub(super) async fn explain(
     }
     lines.extend(service.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.extend(view::service::next_step(service));
-    let placement = match instances.iter().find(|instance| instance.state == "waiting") {
+    let placement = match instances.iter().find(|instance| instance.state() == ServiceInstanceState::Waiting)
+    {
         Some(waiting) => Some(client.why(&waiting.run, None).await?),
         None => None,
     };

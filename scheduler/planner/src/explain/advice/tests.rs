@@ -26,7 +26,7 @@ fn cluster(acme: TenantPolicy, other: TenantPolicy, running: TaskSpec) -> Cluste
     cluster.execute(Command::RegisterNode(node));
     let tenants = [("acme", acme), ("other", other)]
         .map(|(name, terms)| TenantInTree { policy: terms, ..TenantInTree::new(name) });
-    cluster.execute(Command::ApplyTenants { tenants: tenants.into(), force: true });
+    cluster.execute(Command::replace_tenants(tenants.into(), true));
     let run = cluster.run(JobSpec { tenant: "other".into(), ..test_job("holds", vec![running]) });
     cluster.place(cluster.task(run, 0, 0), cluster.state.node_named("n").unwrap()).unwrap();
     cluster

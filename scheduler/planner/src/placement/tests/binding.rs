@@ -1,6 +1,6 @@
 //! Nodes that an operator has bound to tenants.
 
-use berth_types::command::{IdentityChange, TenantSpec};
+use berth_types::command::{IdentityChange, TenantSpec, UpdateMask};
 use berth_types::model::NodeBinding;
 
 use super::*;
@@ -8,7 +8,7 @@ use super::*;
 #[test]
 fn places_only_on_nodes_that_admit_the_tenant() {
     let mut leader = TestLeader::new();
-    leader.apply(Command::ApplyTenant(TenantSpec {
+    leader.apply(Command::apply_tenant(TenantSpec {
         name: "acme".into(),
         weight: 1,
         limit: [].into(),
@@ -17,7 +17,10 @@ fn places_only_on_nodes_that_admit_the_tenant() {
     let bind = |tenant: &str| {
         let binding =
             NodeBinding { pool: "default".into(), attributes: [].into(), tenants: [tenant.into()].into() };
-        Command::ChangeIdentity { node: "n1".into(), change: IdentityChange::Bind { binding: Some(binding) } }
+        Command::ChangeIdentity {
+            node: "n1".into(),
+            change: IdentityChange::Bind { binding: Some(binding), mask: UpdateMask::all() },
+        }
     };
     leader.node(test_node("n1"));
     assert_eq!(leader.apply(bind("acme")), Reply::Done);

@@ -1,6 +1,7 @@
 //! Node selection, gangs and reservations.
 
 use berth_state::forecast::simulate;
+use berth_types::command::UpdateMask;
 use berth_types::job_spec::{Constraint, Spread};
 use berth_types::model::{Packing, PoolSpec};
 
@@ -27,11 +28,10 @@ fn spread_pool_picks_emptiest_node() {
     (0..2).for_each(|at| leader.sized_node(at, "64", &[("pool", "wide")]));
     leader.submit("a", tasks(6, "0.1"));
     assert_eq!(leader.pass(2), ["n0", "n0"]);
-    leader.apply(Command::ApplyPool(PoolSpec {
-        name: "wide".into(),
-        packing: Packing::Spread,
-        scaling: None,
-    }));
+    leader.apply(Command::ApplyPool {
+        spec: PoolSpec { name: "wide".into(), packing: Packing::Spread, scaling: None },
+        mask: UpdateMask::all(),
+    });
     assert_eq!(leader.pass(4), ["n1", "n1", "n0", "n1"]);
 }
 

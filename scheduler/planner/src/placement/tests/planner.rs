@@ -111,7 +111,7 @@ fn placement_stops_at_tenant_limit() {
     let mut leader = TestLeader::new();
     leader.node(test_node("n1"));
     let limit = [("cpu".to_owned(), 2500)].into();
-    leader.apply(Command::ApplyTenant(TenantSpec {
+    leader.apply(Command::apply_tenant(TenantSpec {
         name: "acme".into(),
         weight: 1,
         limit,
@@ -226,7 +226,7 @@ fn apply_op(leader: &mut TestLeader, op: &Op) {
             let tenant = format!("t{tenant}");
             let spec = TenantSpec { name: tenant.clone(), weight: 1, limit: [].into(), notify: Vec::new() };
             if leader.cluster.state.tenant_named(&tenant).is_none() {
-                leader.apply(Command::ApplyTenant(spec));
+                leader.apply(Command::apply_tenant(spec));
             }
             let key = RequestId(u128::from(leader.cluster.index) + 1);
             // The submission is rejected if one task exceeds the limit.
@@ -248,7 +248,7 @@ fn apply_op(leader: &mut TestLeader, op: &Op) {
         }
         Op::Limit { tenant, cpu } => {
             let limit = [("cpu".to_owned(), *cpu)].into();
-            leader.apply(Command::ApplyTenant(TenantSpec {
+            leader.apply(Command::apply_tenant(TenantSpec {
                 name: format!("t{tenant}"),
                 weight: 2,
                 limit,

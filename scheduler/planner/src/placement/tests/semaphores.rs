@@ -9,8 +9,12 @@ fn needing(permits: &[(&str, u32)], mut task: TaskSpec) -> TaskSpec {
 
 impl TestLeader {
     pub(super) fn set_semaphore(&mut self, tenant: &str, name: &str, permits: u32) {
-        let command =
-            Command::SetSemaphore { tenant: tenant.into(), name: name.into(), permits, description: None };
+        let command = Command::SetSemaphore {
+            tenant: tenant.into(),
+            name: name.into(),
+            permits: Some(permits),
+            description: None,
+        };
         assert_eq!(self.apply(command), Reply::Done);
     }
 

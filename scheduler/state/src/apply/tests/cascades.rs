@@ -44,7 +44,7 @@ impl Metered {
         let node = cluster.node("n");
         for name in ["evil", "good"] {
             let tenant = TenantSpec { name: name.into(), weight: 1, limit: [].into(), notify: Vec::new() };
-            cluster.execute(Command::ApplyTenant(tenant));
+            cluster.execute(Command::apply_tenant(tenant));
         }
         cluster.state.limits.transitions = TRANSITIONS;
         Metered { cluster, node }

@@ -193,7 +193,7 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
             cluster.sleep(Millis(*duration));
             return None;
         }
-        Step::Tenant { name, cpu } => Command::ApplyTenant(TenantSpec {
+        Step::Tenant { name, cpu } => Command::apply_tenant(TenantSpec {
             name: format!("t{name}"),
             weight: 1,
             limit: cpu.map(|cpu| ("cpu".to_owned(), cpu)).into_iter().collect(),
@@ -450,7 +450,7 @@ fn complete_live_attempts(cluster: &mut Cluster) {
 pub(crate) fn settle(cluster: &mut Cluster) {
     for (name, limit) in [("t0", 50_000), ("t1", 50_000), ("t2", 50_000)] {
         let limit = [("cpu".to_owned(), limit)].into();
-        cluster.execute(Command::ApplyTenant(TenantSpec {
+        cluster.execute(Command::apply_tenant(TenantSpec {
             name: name.into(),
             weight: 1,
             limit,

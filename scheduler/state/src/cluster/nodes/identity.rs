@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{DrainRequest, IdentityChange, NodeJoin, Registration};
+use berth_types::encoding::stored;
 use berth_types::model::{
     CertificateSerial, NodeBinding, NodeCertificate, NodeFacts, NodeIdentity, NodeState,
 };
@@ -18,6 +19,8 @@ use crate::store::Change;
 
 /// The number of records that a full table of identities loses at once, so that few joins have to scan it.
 const EVICTED_AT_ONCE: usize = 5_000;
+/// Maximum encoded size of a binding. It is part of the node's certificate, and thus of every handshake.
+const BINDING_BYTES_MAX: usize = 8 * 1024;
 
 pub(crate) fn change_identity(
     cx: &mut Change<'_>,
@@ -31,11 +34,13 @@ pub(crate) fn change_identity(
             update_identity(cx, node, |identity| identity.renewing = true);
         }
         IdentityChange::Confirm { certificate, binding } => confirm(cx, node, certificate, binding)?,
-        IdentityChange::Bind { binding } => {
+        IdentityChange::Bind { binding, mask } => {
             if cx.state.node_named(node).is_none() && cx.state.identity(node).is_none() {
                 return Err(Rejection::UnknownNode(node.to_owned()));
             }
-            check_binding_tenants(cx, binding.as_ref())?;
+
+            let binding = binding.map(|update| cx.state.merged_binding(node, &update, &mask));
+            check_binding(cx, binding.as_ref())?;
             bind(cx, node, binding)?;
             // The operator means this binding for the next host of the name.
             tables::identities::update(cx.state, &node.to_owned(), |identity| identity.has_left = false);
@@ -99,13 +104,17 @@ fn confirm(
     Ok(())
 }
 
-/// Checks that the tenants of a binding exist, because a misspelled one would leave the node unused.
-pub(in crate::cluster) fn check_binding_tenants(
+/// Checks the size of a binding, and that its tenants exist, because a misspelled one would leave the node unused.
+pub(in crate::cluster) fn check_binding(
     cx: &Change<'_>,
     binding: Option<&NodeBinding>,
 ) -> Result<(), Rejection> {
-    let mut tenants = binding.into_iter().flat_map(|binding| &binding.tenants);
-    tenants.try_for_each(|tenant| cx.state.resolve_tenant(tenant).map(drop))
+    let Some(binding) = binding else { return Ok(()) };
+    if stored::encoded_len(binding) > BINDING_BYTES_MAX {
+        return Err(Rejection::Invalid(format!("binding: must have at most {BINDING_BYTES_MAX} bytes")));
+    }
+
+    binding.tenants.iter().try_for_each(|tenant| cx.state.resolve_tenant(tenant).map(drop))
 }
 
 /// Replaces a binding. A connected node is registered again, so that the binding applies to the very next

@@ -9,12 +9,14 @@ use std::mem::discriminant;
 
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::command::{DrainRequest, ProviderCall, ProviderResponse, Scale};
-use berth_types::encoding::hash;
+use berth_types::command::{DrainRequest, ProviderCall, ProviderResponse, Scale, UpdateMask};
+use berth_types::encoding::{hash, stored};
 use berth_types::id::NodeHandle;
 use berth_types::model::{
-    Instance, InstanceState, NodeFacts, NodeState, Pool, PoolFailure, PoolFailureCause, PoolSpec,
+    Instance, InstanceState, NodeFacts, NodeState, Pool, PoolFailure, PoolFailureCause, PoolSpec, Scaling,
 };
+use berth_types::name::NameKind;
+use berth_types::resources::{CPU, MEMORY, RESOURCES_MAX};
 use berth_types::time::Timestamp;
 
 use super::came_up_unhealthy;
@@ -25,14 +27,26 @@ use crate::cluster::tables;
 use crate::store::Change;
 
 const POOLS_MAX: usize = 100;
+/// Maximum encoded size of a pool's autoscaling settings. Keeps the list of all pools small enough for one response.
+const SCALING_BYTES_MAX: usize = 8 * 1024;
 
-pub(crate) fn apply_pool(cx: &mut Change<'_>, spec: PoolSpec) -> Result<Reply, Rejection> {
-    if cx.state.pool(&spec.name).is_none() && cx.state.tables.pools().len() >= POOLS_MAX {
+pub(crate) fn apply_pool(
+    cx: &mut Change<'_>,
+    update: &PoolSpec,
+    mask: &UpdateMask,
+) -> Result<Reply, Rejection> {
+    let before = cx.state.pool(&update.name).map(|pool| &pool.spec);
+    if before.is_none() && cx.state.tables.pools().len() >= POOLS_MAX {
         return Err(Rejection::Full { what: "pools per cluster".into(), limit: POOLS_MAX as u64 });
     }
-    if spec.scaling.is_none() {
-        check_no_instances(cx, &spec.name)?;
+
+    let spec = update.merged(before, mask);
+    let has_max = mask.covers("scaling.max") || before.is_some_and(|pool| pool.scaling.is_some());
+    match &spec.scaling {
+        Some(scaling) => check_scaling(scaling, has_max)?,
+        None => check_no_instances(cx, &spec.name)?,
     }
+
     tables::pools::insert(
         cx.state,
         spec.name.clone(),
@@ -40,6 +54,32 @@ pub(crate) fn apply_pool(cx: &mut Change<'_>, spec: PoolSpec) -> Result<Reply, R
     );
     cx.emit(StateEvent::PoolApplied);
     Ok(Reply::Done)
+}
+
+/// Checks the rules that depend on the settings that an update has kept.
+fn check_scaling(scaling: &Scaling, has_max: bool) -> Result<(), Rejection> {
+    let invalid = |field: &str, rule: &str| Err(Rejection::Invalid(format!("pool.{field}: {rule}")));
+    if !NameKind::Object.is_valid(&scaling.provider) {
+        return invalid("scaling.provider", &format!("must be a name with {}", NameKind::Object.rule()));
+    }
+    if !has_max {
+        return invalid("scaling.max", "is required to enable autoscaling");
+    }
+    if scaling.min > scaling.max {
+        return invalid("scaling.min", "must not exceed `max`; lower `min` or raise `max`");
+    }
+
+    let resources = &scaling.shape.resources;
+    if [CPU, MEMORY].iter().any(|resource| resources.get(*resource).is_none_or(|amount| *amount == 0)) {
+        return invalid("scaling.shape", "must include the `cpu` and `memory` of an instance");
+    }
+    if resources.len() > RESOURCES_MAX {
+        return invalid("scaling.shape", &format!("must have at most {RESOURCES_MAX} resources"));
+    }
+    if stored::encoded_len(scaling) > SCALING_BYTES_MAX {
+        return invalid("scaling", &format!("must have at most {SCALING_BYTES_MAX} bytes"));
+    }
+    Ok(())
 }
 
 pub(crate) fn delete_pool(cx: &mut Change<'_>, name: String) -> Result<Reply, Rejection> {

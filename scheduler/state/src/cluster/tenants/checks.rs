@@ -1,10 +1,10 @@
 //! Validation of tenant changes. Each function is named after the rule it enforces.
 
-use berth_types::command::TenantInTree;
 use berth_types::command::reply::Rejection;
+use berth_types::command::{TenantInTree, UpdateMask};
 use berth_types::id::{ResourceHandle, TenantHandle};
 use berth_types::resources;
-use berth_types::resources::{CPU, MEMORY};
+use berth_types::resources::{CPU, MEMORY, RESOURCES_MAX};
 
 use crate::State;
 use crate::cluster::quota::Quota;
@@ -12,22 +12,42 @@ use crate::cluster::quota::Quota;
 /// Maximum depth of the tenant tree.
 const DEPTH_MAX: usize = 8;
 
+/// Keeps updates that each add a resource from growing a tenant without bound. `at` is its position in the request.
+pub(super) fn resources_are_few(at: usize, tenant: &TenantInTree) -> Result<(), Rejection> {
+    for (field, amounts) in tenant.amounts() {
+        if amounts.len() > RESOURCES_MAX {
+            return Err(Rejection::Invalid(format!(
+                "tenants[{at}].{field}: must have at most {RESOURCES_MAX} resources"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Rejects resource names that no node or job has used, because they are usually typos.
-pub(super) fn resources_are_known(state: &State, tenants: &[TenantInTree]) -> Result<(), Rejection> {
-    for (at, tenant) in tenants.iter().enumerate() {
-        let before = state.tenant_in_tree(&tenant.spec.name);
-        for ((field, amounts), (_, earlier)) in tenant.amounts().into_iter().zip(before.amounts()) {
-            let is_known = |name: &str| {
-                [CPU, MEMORY].contains(&name)
-                    || earlier.contains_key(name)
-                    || state.index.resources().contains_key(name)
-            };
-            if let Some(name) = amounts.keys().find(|name| !is_known(name)) {
-                return Err(Rejection::Invalid(format!(
-                    "tenants[{at}].{field}.{name}: no node has this resource; pass `--force` if \
-                     such nodes will join later"
-                )));
-            }
+pub(super) fn resources_are_known(
+    state: &State,
+    at: usize,
+    tenant: &TenantInTree,
+    mask: &UpdateMask,
+) -> Result<(), Rejection> {
+    let before = state.tenant_in_tree(&tenant.spec.name);
+    for ((field, amounts), (_, earlier)) in tenant.amounts().into_iter().zip(before.amounts()) {
+        // A partial update may limit a resource before the first node that has it joins.
+        if field == "limit" && !mask.is_all() {
+            continue;
+        }
+
+        let is_known = |name: &str| {
+            [CPU, MEMORY].contains(&name)
+                || earlier.contains_key(name)
+                || state.index.resources().contains_key(name)
+        };
+        if let Some(name) = amounts.keys().find(|name| !is_known(name)) {
+            return Err(Rejection::Invalid(format!(
+                "tenants[{at}].{field}.{name}: no node has this resource; pass `--force` if \
+                 such nodes will join later"
+            )));
         }
     }
     Ok(())

@@ -47,7 +47,7 @@ fn is_invalid(reply: &Reply) -> bool {
 #[test]
 fn spec_needs_a_committed_manifest_of_its_own_tenant() {
     let mut cluster = Cluster::new();
-    cluster.execute(Command::ApplyTenant(TenantInTree::new("other").spec));
+    cluster.execute(Command::apply_tenant(TenantInTree::new("other").spec));
     cluster.store_blobs(&["file"], Some("manifest"));
     for spec in [job("unknown"), job("file"), JobSpec { tenant: "other".into(), ..job("manifest") }] {
         assert!(is_invalid(&cluster.execute(submit(spec, None))));

@@ -35,7 +35,7 @@ impl Cluster {
 fn cluster_with_acme() -> Cluster {
     let mut cluster = Cluster::new();
     let spec = TenantSpec { name: "acme".into(), weight: 1, limit: Default::default(), notify: Vec::new() };
-    cluster.execute(Command::ApplyTenant(spec));
+    cluster.execute(Command::apply_tenant(spec));
     cluster
 }
 

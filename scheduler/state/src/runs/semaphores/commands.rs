@@ -23,7 +23,7 @@ pub(crate) fn set_semaphore(
     cx: &mut Change<'_>,
     tenant: &str,
     name: String,
-    permits: u32,
+    permits: Option<u32>,
     description: Option<String>,
 ) -> Result<Reply, Rejection> {
     let tenant = cx.state.resolve_tenant(tenant)?;
@@ -33,6 +33,9 @@ pub(crate) fn set_semaphore(
     if !NameKind::Object.is_valid(&name) {
         return invalid(format!("its name must have {}", NameKind::Object.rule()));
     }
+    let Some(permits) = permits.or(before.map(|semaphore| semaphore.permits)) else {
+        return invalid("it does not exist yet, so `permits` is required".to_owned());
+    };
     if u64::from(permits) > PERMITS.max {
         return invalid(format!("it can have at most {} permits", PERMITS.max));
     }

@@ -380,7 +380,7 @@ fn fan_out_waits_at_the_memory_share_and_does_not_delay_other_tenants() {
     let mut fixture = Fixture::new(child(), []);
     fixture.execute(Command::SetStateMemory { bytes: 1 << 20 }).unwrap();
     let run = fixture.cluster.run(parent(TaskSpec { count: Count::Fixed(10_000), ..call("a", "child") }));
-    fixture.execute(Command::ApplyTenant(fixture.cluster.state.tenant_in_tree("other").spec)).unwrap();
+    fixture.execute(Command::apply_tenant(fixture.cluster.state.tenant_in_tree("other").spec)).unwrap();
     assert!((100..1_000).contains(&fixture.children().len()), "{}", fixture.children().len());
     let state = &fixture.cluster.state;
     assert!(state.control_start_wait_reason(state.step(fixture.cluster.step(run, 0))).is_some());
@@ -399,7 +399,7 @@ fn child_tenants_do_not_multiply_the_share_of_control_tasks() {
     let children = (0..200)
         .map(|number| TenantInTree { parent: "top".into(), ..TenantInTree::new(&format!("c{number}")) });
     let tenants: Vec<_> = ["lone", "top"].map(TenantInTree::new).into_iter().chain(children).collect();
-    cluster.execute(Command::ApplyTenants { tenants, force: false });
+    cluster.execute(Command::replace_tenants(tenants, false));
     let task = TaskSpec { count: Count::Fixed(200), ..approval("a", ApprovalTimeout::Fail) };
     for tenant in cluster.state.index().tenants().keys().cloned().collect::<Vec<_>>() {
         let spec = JobSpec { tenant, ..test_job("j", vec![task.clone()]) };

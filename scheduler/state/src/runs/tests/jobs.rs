@@ -151,7 +151,7 @@ fn idempotency_key_deduplicates_requests() {
     assert_eq!(cluster.state.tables().runs().len(), 1);
     let other = cluster.apply(
         key,
-        Command::ApplyTenant(TenantSpec {
+        Command::apply_tenant(TenantSpec {
             name: "x".into(),
             weight: 1,
             limit: [].into(),
@@ -198,7 +198,7 @@ fn only_changed_spec_creates_version() {
 fn rejects_oversized_task_and_unknown_names() {
     let mut cluster = Cluster::new();
     let limit = [("cpu".to_owned(), 500)].into();
-    cluster.execute(Command::ApplyTenant(TenantSpec {
+    cluster.execute(Command::apply_tenant(TenantSpec {
         name: "small".into(),
         weight: 1,
         limit,
@@ -230,7 +230,7 @@ fn enforces_tenant_limit() {
     let mut cluster = Cluster::new();
     let node = cluster.node("n1");
     let limit = [("cpu".to_owned(), 2000)].into();
-    cluster.execute(Command::ApplyTenant(TenantSpec {
+    cluster.execute(Command::apply_tenant(TenantSpec {
         name: "t".into(),
         weight: 1,
         limit,

@@ -39,7 +39,7 @@ pub(crate) fn children_of(parent: &str, names: impl IntoIterator<Item = impl AsR
     let tenants = names
         .into_iter()
         .map(|name| TenantInTree { parent: parent.into(), ..TenantInTree::new(name.as_ref()) });
-    Command::ApplyTenants { tenants: tenants.collect(), force: true }
+    Command::replace_tenants(tenants.collect(), true)
 }
 
 pub(crate) fn delete(tenant: &str, job: &str) -> Command {

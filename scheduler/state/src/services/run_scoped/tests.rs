@@ -279,7 +279,7 @@ fn skipped_service_skips_its_users_and_unused_service_need_not_start() {
 fn job_that_cannot_fit_beside_its_services_is_rejected() {
     let mut cluster = Cluster::new();
     let limit = [("cpu".to_owned(), 2_500)].into();
-    cluster.execute(Command::ApplyTenant(TenantSpec {
+    cluster.execute(Command::apply_tenant(TenantSpec {
         name: "default".into(),
         weight: 1,
         limit,

@@ -74,7 +74,7 @@ fn names_and_published_ports_must_not_collide() {
 fn tenant_without_a_grant_cannot_keep_a_port_from_another() {
     let mut world = World::new(0, web("v1", 0));
     let tenants = ["evil", "good"].map(TenantInTree::new).into();
-    world.cluster.execute(Command::ApplyTenants { tenants, force: false });
+    world.cluster.execute(Command::replace_tenants(tenants, false));
     let of = |tenant: &str, name| JobSpec { tenant: tenant.into(), ..named(name, published(web("v1", 0))) };
     let grant = |world: &mut World, tenants: &str| {
         let mut node = test_node("n1");

@@ -27,7 +27,7 @@ fn cluster() -> Cluster {
     let tree = [("good", ""), ("evil", ""), ("evil-a", "evil"), ("evil-b", "evil"), ("evil-c", "evil-a")];
     let tenants =
         tree.map(|(name, parent)| TenantInTree { parent: parent.into(), ..TenantInTree::new(name) });
-    assert_eq!(cluster.execute(Command::ApplyTenants { tenants: tenants.into(), force: false }), Reply::Done);
+    assert_eq!(cluster.execute(Command::replace_tenants(tenants.into(), false)), Reply::Done);
     assert_eq!(cluster.execute(Command::SetStateMemory { bytes: 1 << 20 }), Reply::Done);
     assert_eq!(cluster.execute(Command::SetBlobSpace { bytes: 1 << 20 }), Reply::Done);
     cluster
@@ -330,7 +330,7 @@ fn memory_limit_counts_memory_max_unless_overcommit_is_allowed() {
         let mut tenant = TenantInTree::new("evil");
         tenant.spec.limit.insert("memory".to_owned(), GIB);
         tenant.policy.memory_overcommit = memory_overcommit;
-        Command::ApplyTenants { tenants: vec![tenant], force: false }
+        Command::replace_tenants(vec![tenant], false)
     };
     let bursting = |tenant, memory_max| {
         let resources = [("memory".to_owned(), 16 << 20)].into();

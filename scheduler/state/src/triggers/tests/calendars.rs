@@ -1,8 +1,8 @@
 //! Tests of schedules with business calendars. 1 January 2027 is a Friday.
 
 use berth_calendar::ScheduleCache;
-use berth_types::command::Command;
 use berth_types::command::reply::{Rejection, Reply};
+use berth_types::command::{Command, UpdateMask};
 use berth_types::fixtures::timestamp;
 use berth_types::model::RunState;
 use berth_types::time::Timestamp;
@@ -27,7 +27,12 @@ impl Office {
     fn set_holidays(&mut self, days: &[u8]) {
         let holidays: Vec<String> = days.iter().map(|day| format!("2027-01-{day:02}")).collect();
         let calendar = BusinessCalendar::parse(&[], &holidays).unwrap();
-        let command = Command::SetCalendar { tenant: "default".into(), name: "de".into(), calendar };
+        let command = Command::SetCalendar {
+            tenant: "default".into(),
+            name: "de".into(),
+            calendar,
+            mask: UpdateMask::all(),
+        };
         assert_eq!(self.cluster.execute(command), Reply::Done);
     }
 

@@ -81,7 +81,7 @@ async fn public_methods_count_against_the_share_of_their_caller() {
             watches.push(health.watch(HealthCheckRequest::default()).await.unwrap());
         }
     }
-    assert_eq!(watch(EVIL).await.err().map(|status| status.code()), Some(Code::ResourceExhausted));
+    assert_eq!(failure(watch(EVIL).await).0, ErrorCode::Overloaded);
     watch(GOOD).await.unwrap();
     drop(watches);
     tokio::time::timeout(DEADLINE, async { while watch(EVIL).await.is_err() {} }).await.unwrap();

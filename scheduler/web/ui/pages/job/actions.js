@@ -53,7 +53,7 @@ export function Start({ job, params }) {
   <//>`;
 }
 
-const resume = (job) => request("PUT", target(job, "pause"), { pause: null });
+const resume = (job) => request("PUT", target(job, "pause"), { resume: true });
 const pause = (job, { note, until }) =>
   request("PUT", target(job, "pause"), { pause: { note, until_ms: until ? Date.parse(until) : null } });
 

@@ -20,7 +20,7 @@ const PREEMPTIONS = [
   { name: "Run", cell: ({ tenant, run }) => owner(tenant, run) },
   { name: "Node", cell: ({ node }) => node },
   { name: "Preempted for", cell: ({ for_tenant, for_run }) => owner(for_tenant, for_run) },
-  { name: "Reason", cell: ({ cause }) => cause },
+  { name: "Reason", cell: ({ cause, guarantor }) => (guarantor ? `${cause} (guarantee of ${guarantor})` : cause) },
   { name: "Time", cell: ({ at_ms }) => html`<${Time} ms=${at_ms} />` },
 ];
 

@@ -3,7 +3,7 @@ use super::*;
 fn status(error: ErrorCode, change: impl FnOnce(&mut ErrorDetail)) -> Status {
     let mut detail = ErrorDetail { error: error.into(), message: "why".into(), ..ErrorDetail::default() };
     change(&mut detail);
-    convert::status::to_status(&detail)
+    berth_api::status::encode(Code::Unknown, &detail)
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn unknown_outcome_is_retried_as_maybe_applied() {
 
 #[test]
 fn overload_is_retried_after_the_hinted_delay() {
-    let verdict = classify(&status(ErrorCode::Overloaded, |d| d.retry_after_ms = Some(40)));
+    let verdict = classify(&status(ErrorCode::Overloaded, |d| d.retry_after = Some(time::duration(40))));
     assert!(
         matches!(verdict, Verdict::RetryLater { after, .. } if after == Duration::from_millis(40)),
         "{verdict:?}"
@@ -34,18 +34,8 @@ fn rejection_keeps_the_server_error_code() {
     let verdict = classify(&status(ErrorCode::NeverFits, |d| d.code = "E802".into()));
     let Verdict::Rejected(error) = verdict else { panic!("{verdict:?}") };
     assert!(matches!(*error, Error::NeverFits(_)), "{error:?}");
-    assert_eq!((error.code(), error.to_string().as_str()), ("E802", "why"));
+    assert_eq!((error.code(), error.to_string().as_str()), (Some("E802"), "why"));
     assert!(!error.is_retryable());
-}
-
-#[test]
-fn every_api_error_has_a_code() {
-    for number in 1..=28 {
-        let error = ErrorCode::try_from(number).unwrap();
-        if let Verdict::Rejected(error) = classify(&status(error, |_| {})) {
-            assert!(error.code().starts_with('E'), "{error:?}");
-        }
-    }
 }
 
 #[test]

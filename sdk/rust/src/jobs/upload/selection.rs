@@ -17,7 +17,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use berth_types::job_spec::upload::{ENTRIES_MAX, PINS_DIR};
+use berth_api::upload::{ENTRIES_MAX, PINS_DIR};
 use ignore::gitignore::{Gitignore, GitignoreBuilder, Glob};
 
 use super::cannot_upload;

@@ -6,14 +6,15 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use berth_agent::clock::Now;
 use berth_client::api::{RunStatus, TenantSpec};
-use berth_client::{Client, JobSpec, RunFilter, Submit, TaskFilter};
+use berth_client::{Client, RunFilter, TaskFilter, time};
 use berth_types::fixtures::{test_job, test_task};
-use berth_types::job_spec::{COUNT_MAX, Count, ProgramSpec, TaskSpec};
+use berth_types::job_spec::{COUNT_MAX, Count, JobSpec, ProgramSpec, TaskSpec};
 use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Millis;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::end_to_end::specs;
 use crate::report::row::Distribution;
 
 /// Number of tenants that the jobs are spread across, because submissions are rate limited per tenant.
@@ -41,9 +42,7 @@ pub(super) struct Latencies {
 impl Load {
     pub(super) async fn new(client: Client) -> Result<Load> {
         for number in 0..TENANTS {
-            client
-                .apply_tenant(TenantSpec { name: tenant(number), weight: 1, ..TenantSpec::default() })
-                .await?;
+            client.apply_tenant(TenantSpec { name: tenant(number), ..TenantSpec::default() }).await?;
         }
         client.set_state_memory(crate::end_to_end::cluster::STATE_MEMORY).await?;
         Ok(Load { client })
@@ -95,7 +94,7 @@ impl Load {
         let last = TaskFilter { task: Some("work".into()), index: Some(count - 1), ..TaskFilter::default() };
         loop {
             let tasks = self.client.tasks(run, last.clone()).collect().await?;
-            if tasks.iter().flat_map(|task| &task.attempts).any(|attempt| attempt.started_ms.is_some()) {
+            if tasks.iter().flat_map(|task| &task.attempts).any(|attempt| attempt.started_at.is_some()) {
                 return Ok(());
             }
             sleep(POLL_INTERVAL).await;
@@ -141,9 +140,13 @@ impl Load {
         self.cancel(&backlog).await?;
 
         let latencies = stream::iter(runs).map(async |(run, due)| {
-            let accepted = Duration::from_millis(self.client.run(&run).await?.created_ms);
+            let accepted = Duration::from_millis(time::timestamp_ms(self.client.run(&run).await?.created_at));
             let tasks = self.client.tasks(&run, TaskFilter::default()).collect().await?;
-            let placed = tasks.iter().flat_map(|task| &task.attempts).map(|attempt| attempt.placed_ms).min();
+            let placed = tasks
+                .iter()
+                .flat_map(|task| &task.attempts)
+                .map(|attempt| time::timestamp_ms(attempt.placed_at))
+                .min();
             let placed = Duration::from_millis(placed.context("a job has no attempt")?);
             anyhow::Ok((placed.saturating_sub(due), placed.saturating_sub(accepted)))
         });
@@ -152,7 +155,7 @@ impl Load {
     }
 
     async fn start(&self, spec: JobSpec) -> Result<String> {
-        Box::pin(self.client.submit(Submit::spec(spec).start())).await?.run.context("no run was started")
+        Box::pin(self.client.submit(specs::submit(spec).start())).await?.run.context("no run was started")
     }
 
     /// Waits until every server reports at most `runs` active runs. Fails if any run failed.

@@ -68,7 +68,7 @@ impl Fleet {
                 let limit = [("cpu".to_owned(), u64::MAX / 2)].into();
                 (
                     None,
-                    Command::ApplyTenant(TenantSpec {
+                    Command::apply_tenant(TenantSpec {
                         name: format!("tenant-{tenant}"),
                         weight: 1,
                         limit,

@@ -4,6 +4,7 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use berth_client::TaskFilter;
+use berth_client::api::ContainerRuntime::{Engine, Sandbox};
 use berth_types::model::ContainerRuntime;
 use serde_json::{Value, json};
 
@@ -81,8 +82,8 @@ fn array_keeps_its_digest_across_a_push_restarts_and_runtimes() {
 
         let tasks = fixture.cluster.client()?.tasks(&run, TaskFilter::default()).collect().await?;
         let attempts = tasks.iter().filter_map(|task| task.attempts.last());
-        let used = Vec::from_iter(attempts.map(|attempt| (&*attempt.runtime, &attempt.image_digest)));
-        assert_eq!(used, [("sandbox", &digest), ("engine", &digest), ("engine", &digest)]);
+        let used = Vec::from_iter(attempts.map(|attempt| (attempt.runtime(), &attempt.image_digest)));
+        assert_eq!(used, [(Sandbox, &digest), (Engine, &digest), (Engine, &digest)]);
         Ok(())
     });
 }

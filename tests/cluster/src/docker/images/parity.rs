@@ -4,6 +4,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use berth_client::TaskFilter;
+use berth_proto::convert::ProtoEnum as _;
 use berth_test_support::require_variable;
 use berth_types::model::ContainerRuntime::{Engine, Sandbox};
 use serde_json::{Value, json};
@@ -42,7 +43,7 @@ async fn compare(fixture: &mut Fixture<'_>, cases: &[Case]) -> Result<()> {
         problems.extend(fixture.wait(&run).err().map(|error| format!("{runtime:?}: {error}")));
 
         let images = fixture.cluster.client()?.run(&run).await?.images;
-        ensure!(images.iter().all(|image| image.runtimes == [runtime.as_str()]), "{images:?}");
+        ensure!(images.iter().all(|image| image.runtimes == [runtime.to_proto()]), "{images:?}");
         runs.push((runtime, run));
     }
 

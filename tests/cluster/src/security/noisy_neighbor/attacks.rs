@@ -6,16 +6,19 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::blobs_client::BlobsClient;
 use berth_client::api::{CommitBlobsRequest, ReserveBlobsRequest, WriteBlobsRequest};
-use berth_client::{Client, Config, Error, JobSpec, Submit, WatchFilter};
+use berth_client::{Client, Config, Error, WatchFilter, api};
 use berth_proto::convert::blob::{part_to_proto, to_proto};
+use berth_proto::convert::job_spec;
 use berth_types::blob::{Blob, Digest};
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{ProgramSpec, TaskSpec};
+use berth_types::job_spec::{JobSpec, ProgramSpec, TaskSpec};
 use berth_types::time::Millis;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
+
+use crate::harness::specs;
 
 const TENANT: &str = "evil";
 /// The pause after a rejected attack. Without it, the attacker would take the CPU of a small test machine itself.
@@ -24,7 +27,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 const HOLD: Duration = Duration::from_secs(5);
 
 /// Parsed once, because that costs the attacker as much as the server.
-static EXPENSIVE_SCHEDULE: LazyLock<JobSpec> = LazyLock::new(expensive_schedule);
+static EXPENSIVE_SCHEDULE: LazyLock<api::JobSpec> =
+    LazyLock::new(|| job_spec::to_proto(&expensive_schedule()));
 
 /// Something that the tenant does over and over.
 #[derive(Debug, Clone, Copy)]
@@ -112,17 +116,17 @@ impl Attacker {
                 tokio::time::sleep(HOLD).await;
                 let mut started = 0;
                 for (spec, _) in hostile_specs() {
-                    started += u32::from(self.client.submit(Submit::spec(spec).start()).await.is_ok());
+                    started += u32::from(self.client.submit(specs::submit(spec).start()).await.is_ok());
                 }
                 ensure!(started > 0, "no run was started");
             }
             Attack::ExpensiveSchedule => drop(self.client.validate(&EXPENSIVE_SCHEDULE).await?),
             Attack::ResourceNames => {
-                self.client.submit(Submit::spec(resource_names(unique))).await?;
+                self.client.submit(specs::submit(resource_names(unique))).await?;
                 self.client.delete_job(TENANT, unique).await?;
             }
             Attack::Secrets => self.client.set_secret(TENANT, unique, "battery-staple").await?,
-            Attack::Jobs => drop(self.client.submit(Submit::spec(large(unique))).await?),
+            Attack::Jobs => drop(self.client.submit(specs::submit(large(unique))).await?),
             Attack::UnreadWatches => {
                 let mut watch = self.client.watch(WatchFilter { with_tasks: true, ..WatchFilter::default() });
                 watch.next().await.transpose()?;
@@ -149,10 +153,11 @@ impl Attacker {
         ensure!(escape.to_string().contains("not a normalized path"), "{escape}");
         for (spec, expected) in hostile_specs() {
             let name = spec.name.clone();
-            let outcome = match self.client.submit(Submit::spec(spec).start()).await {
+            let outcome = match self.client.submit(specs::submit(spec).start()).await {
                 Ok(submitted) => {
                     let run = submitted.run.context("no run was started")?;
-                    timeout(super::RUN_TIMEOUT, self.client.wait(run.as_str())).await??.reason.to_string()
+                    let result = timeout(super::RUN_TIMEOUT, self.client.wait(run.as_str())).await??;
+                    specs::end_reason(&result)?.to_string()
                 }
                 Err(error) => format!("rejected: {error}"),
             };
@@ -179,8 +184,7 @@ impl Attacker {
 
     fn request<T>(&self, message: T) -> Result<tonic::Request<T>> {
         let mut request = tonic::Request::new(message);
-        let (secret, _) = berth_proto::bearer::split_token(&self.token);
-        request.metadata_mut().insert("authorization", format!("Bearer {secret}").parse()?);
+        request.metadata_mut().insert("authorization", format!("Bearer {}", self.token).parse()?);
         Ok(request)
     }
 }
@@ -210,7 +214,7 @@ fn hostile_specs() -> [(JobSpec, &'static str); 9] {
 
 fn parse(name: &str, fields: &str) -> JobSpec {
     let text = format!("apiVersion: berth/v1\nkind: Job\nname: {name}\ntenant: {TENANT}\n{fields}\n");
-    berth_client::parse_spec(name, &text).expect("the spec is valid")
+    specs::parse(name, &text).expect("the spec is valid")
 }
 
 fn tasks(script: &str, fields: &str) -> String {

@@ -4,8 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::{Client, Config, JobSpec, Submit};
+use berth_client::{Client, Config};
 use berth_test_support::require_root;
+use berth_types::job_spec::JobSpec;
 use berth_types::time::{Millis, Timestamp};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -35,16 +36,17 @@ fn hostile_services_cannot_fail_the_locks_conditions_or_schedules_of_a_sibling()
         let good = connect("good").await?;
         let log = |role: &str| fs::read_to_string(secure.dir.join(format!("{role}.log"))).unwrap_or_default();
 
-        good.submit(Submit::spec(service(&secure, "good", 1)?)).await?;
+        good.submit(specs::submit(service(&secure, "good", 1)?)).await?;
         eventually("the good service", || Ok(!log("good").is_empty())).await?;
-        evil.submit(Submit::spec(service(&secure, "evil", 4)?)).await?;
+        evil.submit(specs::submit(service(&secure, "evil", 4)?)).await?;
         let condition = format!("{:1000}", "task.index < 0");
-        evil.submit(Submit::spec(job("evil", &json!({ "count": 10_000, "if": condition }))?).start()).await?;
+        evil.submit(specs::submit(job("evil", &json!({ "count": 10_000, "if": condition }))?).start())
+            .await?;
         for number in 0..8 {
             let mut spec = JobSpec { name: format!("never-{number}"), ..expensive_schedule() };
             // Different bounds keep the schedules from sharing an entry of the leader's cache.
             spec.schedule.as_mut().context("no schedule")?.when.not_before = Some(Timestamp(number));
-            evil.submit(Submit::spec(spec)).await?;
+            evil.submit(specs::submit(spec)).await?;
         }
         eventually("all attacks", || {
             Ok(["abandoned", "wrote", "filled"].iter().all(|line| log("evil").contains(line)))
@@ -54,13 +56,13 @@ fn hostile_services_cannot_fail_the_locks_conditions_or_schedules_of_a_sibling()
         let before = log("good").lines().count() as u64;
         let mut scheduled = job("good", &json!({ "count": 2, "if": "task.index == 0" }))?;
         scheduled.schedule = Some(specs::every_without_gaps(Millis(1000)));
-        good.submit(Submit::spec(scheduled)).await?;
+        good.submit(specs::submit(scheduled)).await?;
         let first = until("a scheduled run", RUN_TIMEOUT, async || {
             Ok(good.job_with_history("good", "job", 0, 1).await?.outcomes.pop())
         })
         .await?;
         let result = timeout(RUN_TIMEOUT, good.wait(first.run.as_str())).await??;
-        ensure!(result.succeeded(), "the scheduled run ended: {}", result.reason);
+        ensure!(result.succeeded(), "the scheduled run ended: {:?}", result.reason);
         eventually("more writes", || Ok(log("good").lines().count() as u64 > before + crate::size(60, 600)))
             .await?;
 
@@ -88,7 +90,7 @@ fn service(secure: &SecureServer, role: &str, replicas: u32) -> Result<JobSpec> 
         "exec": { "command": ["python3", "-c", include_str!("instance.py"), role, log] },
         "resources": { "cpu": "100m", "memory": "64Mi", "memory_max": "512Mi" },
     });
-    Ok(berth_client::parse_spec(role, &spec.to_string())?)
+    specs::parse(role, &spec.to_string())
 }
 
 fn job(tenant: &str, fields: &Value) -> Result<JobSpec> {
@@ -96,5 +98,5 @@ fn job(tenant: &str, fields: &Value) -> Result<JobSpec> {
     task.as_object_mut().context("a task")?.extend(fields.as_object().context("fields")?.clone());
     let spec =
         json!({ "apiVersion": "berth/v1", "kind": "Job", "name": "job", "tenant": tenant, "tasks": [task] });
-    Ok(berth_client::parse_spec("job", &spec.to_string())?)
+    specs::parse("job", &spec.to_string())
 }

@@ -10,16 +10,20 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
         "runtime: RuntimeOptions {^",
         "warmup: fields.warmup.value().map(|time| time.0),",
     ),
-    ("proto/proto/berth/v1/job_spec.proto", "message TaskSpec {^", "optional uint64 warmup_ms = 999;"),
+    (
+        "proto/api/proto/berth/v1/job_spec.proto",
+        "message TaskSpec {^",
+        "optional google.protobuf.Duration warmup = 999;",
+    ),
     (
         "proto/src/convert/job_spec/task.rs",
         "runtime: RuntimeOptions {^",
-        "warmup: task.warmup_ms.map(Millis),",
+        "warmup: crate::convert::optional_duration(task.warmup, \"warmup\")?,",
     ),
     (
         "proto/src/convert/job_spec/task.rs",
         "    v1::TaskSpec {^",
-        "warmup_ms: task.runtime.warmup.map(|time| time.0),",
+        "warmup: task.runtime.warmup.map(|time| crate::time::duration(time.0)),",
     ),
     ("lib/types/src/job_spec/runtime.rs", "pub struct RuntimeOptions {^", "pub warmup: Option<Millis>,"),
     ("lib/types/src/job_spec/runtime.rs", "4: stop^ });", ", 64: warmup since NEXT"),
@@ -44,8 +48,12 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
     ),
     ("scheduler/src/raft_log/disk_space.rs", "^Command::RaiseLevel", "Command::Relax | "),
     ("scheduler/src/raft_log/audit.rs", "^Command::RaiseLevel", "Command::Relax => return None,"),
-    ("proto/proto/berth/v1/upgrades.proto", "^service Upgrades {", "message Relaxed {}"),
-    ("proto/proto/berth/v1/upgrades.proto", "service Upgrades {^", "rpc Relax(Relaxed) returns (Relaxed);"),
+    ("proto/api/proto/berth/v1/upgrades.proto", "^service Upgrades {", "message Relaxed {}"),
+    (
+        "proto/api/proto/berth/v1/upgrades.proto",
+        "service Upgrades {^",
+        "rpc Relax(Relaxed) returns (Relaxed);",
+    ),
     (
         "scheduler/src/auth/methods.rs",
         "^(\"berth.v1.Upgrades/Status\"",
@@ -63,7 +71,7 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
         "sdk/rust/src/operator.rs",
         "impl Client {^",
         "pub async fn relax(&self) -> Result<(), Error> {
-             let request = berth_proto::v1::Relaxed {};
+             let request = berth_api::v1::Relaxed {};
              self.write(IdempotencyKey::random(), call!(UpgradesClient::relax, request)).await.map(drop)
          }",
     ),

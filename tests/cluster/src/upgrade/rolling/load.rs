@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use anyhow::{Result, ensure};
-use berth_client::{Client, Submit};
+use berth_client::Client;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -72,9 +72,9 @@ async fn work(shared: Arc<Shared>, user: usize) -> Result<Vec<String>> {
     let spec = specs::shell(&format!("load-{user}"), 1, "400m", &script)?;
     let mut runs = Vec::new();
     while !shared.stop.load(Ordering::Relaxed) {
-        let run = shared.client.submit(Submit::spec(spec.clone()).start()).await?.run.unwrap_or_default();
+        let run = shared.client.submit(specs::submit(spec.clone()).start()).await?.run.unwrap_or_default();
         let result = timeout(TIMEOUT, shared.client.wait(&run)).await??;
-        ensure!(result.succeeded(), "run {run}: {}", result.reason);
+        ensure!(result.succeeded(), "run {run}: {:?}", result.reason);
         shared.done.fetch_add(1, Ordering::Relaxed);
         runs.push(run);
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use berth_state::testing::lake::{HOURS, data_job, with_data};
 use berth_types::command::{
-    Command, IdentityChange, ReencryptedValue, ResolvedData, RetentionUpdate, Submit, TokenSpec,
+    Command, IdentityChange, ReencryptedValue, ResolvedData, RetentionUpdate, Submit, TokenSpec, UpdateMask,
 };
 use berth_types::encoding::{Bytes, hash, level};
 use berth_types::fixtures::{every, test_job, test_task};
@@ -145,8 +145,16 @@ fn administration() -> [Vec<Command>; 3] {
                 store: None,
                 is_database: false,
             },
-            Command::SetCalendar { tenant: tenant(), name: name(), calendar },
-            Command::ApplyPool(PoolSpec { name: name(), packing: Packing::Spread, scaling: None }),
+            Command::SetCalendar {
+                tenant: tenant(),
+                name: name(),
+                calendar,
+                mask: UpdateMask::of(&["weekdays"]),
+            },
+            Command::ApplyPool {
+                spec: PoolSpec { name: name(), packing: Packing::Spread, scaling: None },
+                mask: UpdateMask::of(&["policy"]),
+            },
             Command::CordonNode { node: node() },
             Command::StartBackups,
             Command::SetStopAfter { seconds: 7 },
@@ -160,7 +168,10 @@ fn administration() -> [Vec<Command>; 3] {
             Command::RequireAuth,
             Command::RecordTokenUse(vec![TokenHash(1)]),
             Command::ReencryptSecrets(vec![reencrypted]),
-            Command::ChangeIdentity { node: node(), change: IdentityChange::Bind { binding: None } },
+            Command::ChangeIdentity {
+                node: node(),
+                change: IdentityChange::Bind { binding: None, mask: UpdateMask::all() },
+            },
             Command::RecordBackup(Timestamp(EPOCH)),
             Command::RecordAudit(AuditEvent::default()),
             Command::TestChannel { channel: "ops".to_owned(), tenant: tenant() },

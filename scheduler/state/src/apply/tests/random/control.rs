@@ -62,7 +62,7 @@ pub(super) fn command(cluster: &Cluster, step: &Step) -> Option<Command> {
         Step::Resize { semaphore, permits } => Command::SetSemaphore {
             tenant: "default".into(),
             name: SEMAPHORES[semaphore].into(),
-            permits,
+            permits: Some(permits),
             description: None,
         },
         Step::Start => Command::StartControlTasks(

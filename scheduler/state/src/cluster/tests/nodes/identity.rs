@@ -1,7 +1,7 @@
 //! Joins, revocations and bindings.
 
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::command::{Command, DrainRequest, IdentityChange, NodeJoin, TenantSpec};
+use berth_types::command::{Command, DrainRequest, IdentityChange, NodeJoin, TenantSpec, UpdateMask};
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{NodeHandle, RunHandle, TokenHash};
 use berth_types::job_spec::{JobSpec, TaskSpec, VolumeMount};
@@ -42,7 +42,7 @@ impl Cluster {
 
     fn add_tenant_acme(&mut self) {
         let spec = TenantSpec { name: "acme".into(), weight: 1, limit: [].into(), notify: Vec::new() };
-        self.execute(Command::ApplyTenant(spec));
+        self.execute(Command::apply_tenant(spec));
     }
 
     fn accepts_placement(&mut self, run: RunHandle, node: NodeHandle) -> bool {
@@ -104,7 +104,7 @@ fn binding_overrides_what_the_agent_claims() {
     let foreign = cluster.run(job_of("default"));
     assert!(!cluster.accepts_placement(foreign, node));
     let attempt = cluster.place(cluster.task(own, 0, 0), node).unwrap();
-    let rebind = || IdentityChange::Bind { binding: Some(bound_to("default")) };
+    let rebind = || IdentityChange::Bind { binding: Some(bound_to("default")), mask: UpdateMask::all() };
     assert!(matches!(cluster.change_identity("n1", rebind()), Reply::Rejected(Rejection::InUse(_))));
     cluster.end(attempt, EndReason::Succeeded);
     assert_eq!(cluster.change_identity("n1", rebind()), Reply::Done);
@@ -137,7 +137,10 @@ fn node_that_joined_after_the_backup_keeps_its_certificate_and_binding() {
 fn node_cannot_claim_attempts_of_other_tenants_after_a_restore() {
     let mut original = OriginalCluster::new();
     original.cluster.add_tenant_acme();
-    original.cluster.change_identity("n1", IdentityChange::Bind { binding: Some(bound_to("acme")) });
+    original.cluster.change_identity(
+        "n1",
+        IdentityChange::Bind { binding: Some(bound_to("acme")), mask: UpdateMask::all() },
+    );
     original.cluster.execute(submit(job_of("default"), None));
     original.save();
     let run = original.cluster.run(job_of("default"));
@@ -200,7 +203,10 @@ fn only_the_same_token_can_repeat_the_join_of_an_unregistered_host() {
         })
     };
     assert!(matches!(cluster.change_identity("n1", join(1)), Reply::Joined { .. }));
-    cluster.change_identity("n1", IdentityChange::Bind { binding: Some(bound_to("default")) });
+    cluster.change_identity(
+        "n1",
+        IdentityChange::Bind { binding: Some(bound_to("default")), mask: UpdateMask::all() },
+    );
     assert!(matches!(cluster.change_identity("n1", join(2)), Reply::Rejected(Rejection::InUse(_))));
     assert!(matches!(cluster.change_identity("n1", join(1)), Reply::Joined { .. }));
     assert_eq!(cluster.state.binding("n1"), Some(&bound_to("default")));

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use berth_types::command::{Fire, RepairRequest, WindowSelector};
+use berth_types::command::{Fire, RepairRequest, UpdateMask, WindowSelector};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{Data, EVENTS_PARAM, Output, Param, Pattern, Uri};
 use berth_types::model::{Run, TenantScope};
@@ -227,7 +227,12 @@ fn previous_date(jobs: &Jobs, name: &str, run: &Run) -> Option<(&'static str, Ti
 fn set_holiday(jobs: &mut Jobs, is_holiday: bool) {
     let holidays = Vec::from_iter(is_holiday.then(|| "1970-01-01".to_owned()));
     let calendar = BusinessCalendar::parse(&[], &holidays).unwrap();
-    let command = Command::SetCalendar { tenant: "default".into(), name: "bank".into(), calendar };
+    let command = Command::SetCalendar {
+        tenant: "default".into(),
+        name: "bank".into(),
+        calendar,
+        mask: UpdateMask::all(),
+    };
     assert_eq!(jobs.execute(command), Reply::Done);
 }
 

@@ -1,0 +1,119 @@
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from cluster import Cluster, fake, shell
+
+import berth
+from berth._wire import encode_amounts
+from berth.v1 import jobs_pb2, runs_pb2, stubs
+
+
+@pytest.fixture
+def operator(cluster: Cluster) -> Iterator[berth.Client]:
+    with berth.Client(cluster.socket, timeout=60) as client:
+        yield client
+
+
+def test_amounts_are_written_as_in_a_spec() -> None:
+    amounts = encode_amounts({"cpu": "500m", "memory": "1.5Ki", "gpu": 0.1})
+    assert amounts == {"cpu": 500, "memory": 1536, "gpu": 100}
+    for amount in ["-1", "many", "1x", "512m"]:
+        with pytest.raises(berth.Invalid):
+            encode_amounts({"memory": amount})
+
+
+def test_tenant_update_keeps_what_it_does_not_mention(operator: berth.Client) -> None:
+    def settings() -> tuple[float, dict[str, float]]:
+        tenant = operator.tenant("lab")
+        return tenant.weight, tenant.limit
+
+    operator.apply_tenant("lab", weight=0.5, limit={"memory": "1Gi"})
+    operator.apply_tenant("lab", limit={"cpu": 2})
+    assert settings() == (0.5, {"cpu": 2, "memory": 1 << 30})
+
+    operator.apply_tenant("lab", limit={"cpu": 3}, clear=["weight"])
+    assert settings() == (1, {"cpu": 3, "memory": 1 << 30})
+
+    operator.apply_tenant("lab", clear=["limit.memory"])
+    assert settings() == (1, {"cpu": 3})
+
+    operator.apply_tenant("lab", weight=2, replace=True)
+    assert settings() == (2, {})
+    assert [usage.tenant for usage in operator.usage("lab")] == ["lab"]
+
+    operator.delete_tenant("lab")
+    assert {tenant.name for tenant in operator.tenants()} & {"acme", "lab"} == {"acme"}
+
+
+def test_created_token_manages_secrets_until_revoked(operator: berth.Client, cluster: Cluster) -> None:
+    operator.apply_tenant("vault")
+    token = operator.create_token("vault/bo", "admin", lifetime=timedelta(hours=1))
+    [listed] = operator.tokens("vault")
+    assert (listed.role, listed.expires) == ("admin", listed.created + timedelta(hours=1))
+
+    with berth.Client(cluster.leader_first(), token=token) as admin:
+        admin.set_secret("db/password", "hunter2hunter2")
+        assert [(secret.tenant, secret.name) for secret in admin.secrets()] == [("vault", "db/password")]
+        admin.delete_secret("db/password")
+        assert list(admin.secrets()) == []
+
+        assert operator.revoke_token("vault/bo") == []
+        with pytest.raises(berth.Denied):
+            admin.tenant()
+
+
+def test_manages_a_job(client: berth.Client) -> None:
+    for priority in [1, 2]:
+        job = berth.Job("managed", priority=priority, schedule={"cron": "0 0 29 2 *"})
+        job.add("work", **fake())
+        client.apply(job)
+    assert client.rollback_job("managed", 1) == berth.Applied("acme/managed", 3, True)
+
+    until = datetime.now(UTC).replace(microsecond=0) + timedelta(days=1)
+    client.pause_job("managed", until=until)
+    assert client.job("managed").view.pause.until.ToDatetime(UTC) == until
+    client.resume_job("managed")
+    assert not client.job("managed").paused
+
+    client.stop_job("managed")
+    assert [listed.enabled for listed in client.jobs() if listed.name == "managed"] == [False]
+    client.delete_job("managed")
+    with pytest.raises(berth.NotFound):
+        client.job("managed")
+
+
+def test_drains_a_node(operator: berth.Client) -> None:
+    operator.drain_node("node", stop_after=timedelta(hours=1))
+    try:
+        assert operator.node("node").view.drain.HasField("deadline")
+    finally:
+        operator.undrain_node("node")
+    [node] = (node for node in operator.nodes() if node.name == "node")
+    assert (node.state, node.draining, node.capacity["cpu"]) == ("ready", False, 16)
+
+
+def test_watches_yield_each_status_once(client: berth.Client, cluster: Cluster) -> None:
+    job = berth.Job("watched", concurrency=1)
+    job.add("gate", approval={"message": "Go?"})
+    first, second = client.start(job), client.start(job)
+
+    with berth.Client(cluster.leader_first(), token=cluster.token) as watcher:
+        watches = [watcher.watch(second), (run for run in watcher.watch_runs("watched") if run.id == second)]
+        assert [next(watch).status for watch in watches] == ["waiting"] * 2
+        client.cancel(first)
+        assert [next(watch).status for watch in watches] == ["running"] * 2
+        client.cancel(second)
+        assert [next(watch).status for watch in watches] == ["cancelled"] * 2
+        assert list(watches[0]) == []
+
+
+def test_stubs_send_keys_and_read_streams(client: berth.Client) -> None:
+    client.apply(shell("stubbed", "true"))
+    request = jobs_pb2.SubmitRequest(job="stubbed", start=True)
+    runs = [client.call(stubs.Jobs.Submit, request, idempotency_key=key).run for key in ["a", "a", None]]
+    assert runs[0] == runs[1] != runs[2]
+
+    client.wait(runs[0])
+    replies = list(client.stream(stubs.Runs.Watch, runs_pb2.WatchRunsRequest(run=runs[0], until_ended=True)))
+    assert replies[0].snapshot.run.id == runs[0]
