@@ -95,7 +95,7 @@ fn find_tenant(state: &State, name: &str) -> Result<TenantHandle, Status> {
         .ok_or_else(|| error_status(ErrorCode::UnknownTenant, format!("tenant `{name}` not found")))
 }
 
-/// Parses an idempotency key. Returns `None` if it is empty. A key that is not 16 bytes long is hashed to that size.
+/// Parses an idempotency key. Returns `None` if it is empty. A key that is neither 16 bytes long nor a UUID is hashed.
 fn parse_idempotency_key(bytes: &[u8]) -> Result<Option<RequestId>, Status> {
     if bytes.is_empty() {
         return Ok(None);
@@ -106,8 +106,17 @@ fn parse_idempotency_key(bytes: &[u8]) -> Result<Option<RequestId>, Status> {
 
     Ok(Some(match <[u8; 16]>::try_from(bytes) {
         Ok(exact) => RequestId(u128::from_be_bytes(exact)),
-        Err(_) => hash_to_key(bytes),
+        Err(_) => parse_uuid(bytes).unwrap_or_else(|| hash_to_key("text", bytes)),
     }))
+}
+
+/// Decodes 32 hex digits. Hyphens and case are ignored, as they are by `berth --idempotency-key`.
+fn parse_uuid(bytes: &[u8]) -> Option<RequestId> {
+    let digits = std::str::from_utf8(bytes).ok()?.replace('-', "");
+    if digits.len() != 32 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return None;
+    }
+    u128::from_str_radix(&digits, 16).ok().map(RequestId)
 }
 
 /// Parses the idempotency key of a request that needs an ID, or generates one if the caller sent none.
@@ -123,9 +132,10 @@ fn key_or_random(bytes: &[u8]) -> Result<RequestId, Status> {
     Ok(RequestId(u128::from_be_bytes(random)))
 }
 
-/// Derives an idempotency key from the first half of a SHA-256 hash.
-fn hash_to_key(bytes: &[u8]) -> RequestId {
-    let hash = digest(&SHA256, bytes);
+/// Derives an idempotency key from the first half of a SHA-256 hash. Each use has its own `domain`, so that no
+/// caller can choose an input that yields a key of another use.
+fn hash_to_key(domain: &str, bytes: &[u8]) -> RequestId {
+    let hash = digest(&SHA256, &[domain.as_bytes(), b":".as_slice(), bytes].concat());
     RequestId(u128::from_be_bytes(*hash.as_ref().first_chunk().expect("a SHA-256 hash has 32 bytes")))
 }
 
@@ -186,8 +196,12 @@ mod tests {
         let id = |key: &[u8]| key_or_random(key).unwrap();
 
         assert_eq!(id(&7u128.to_be_bytes()), RequestId(7));
-        // The SHA-256 test vector of FIPS 180.
-        assert_eq!(id(b"abc"), RequestId(0xba78_16bf_8f01_cfea_4141_40de_5dae_2223));
+        assert_eq!(id(b"00000000-0000-0000-0000-0000000000AB"), RequestId(0xab));
+        assert_eq!(id(b"000000000000000000000000000000ab"), RequestId(0xab));
+        assert_ne!(id(b"+00000000000000000000000000000ab"), RequestId(0xab));
+        // The first half of the SHA-256 hash of `text:abc`.
+        assert_eq!(id(b"abc"), RequestId(0x4ca8_ae4f_353a_7a77_9caa_4e3f_1e0b_0c86));
+        assert_ne!(id(b"bill-2027-01-02-acme"), hash_to_key("tenant", b"bill-2027-01-02-acme"));
         assert_ne!(id(&[1; 127]), id(&[1; 128]));
         assert_ne!(id(b""), id(b""));
         assert!(key_or_random(&[1; 129]).is_err());

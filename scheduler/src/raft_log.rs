@@ -462,7 +462,10 @@ impl Log {
     fn check_rate_limit(&self, state: &State, request: &Request) -> Option<ErrorDetail> {
         if let Command::WriteKv { attempt, write, .. } = &request.command {
             let job = state.service_of_attempt(*attempt)?;
-            return self.admit_kv(state, job, KvCall::Write, stored::footprint(write)).err();
+            return self
+                .admit_kv(state, job, KvCall::Write, stored::footprint(write))
+                .err()
+                .map(|error| *error);
         }
         let payer = state.payer(request.origin, &request.command);
         // No flood of writes may keep an operator from acting.
@@ -486,7 +489,7 @@ impl Log {
         job: JobHandle,
         call: KvCall,
         bytes: u64,
-    ) -> Result<(), ErrorDetail> {
+    ) -> Result<(), Box<ErrorDetail>> {
         let tenant = state.job(job).tenant;
         let top = state.index().quotas.top(tenant);
         self.rate_limiter.admit_kv(top, tenant, job, call, bytes, std::time::Instant::now()).map_err(|wait| {
@@ -495,7 +498,7 @@ impl Log {
             let message = format!(
                 "service `{name}` or its tenant exceeded the rate limit for sessions and keys; retry in {wait_ms} ms"
             );
-            overloaded(&message, wait_ms)
+            Box::new(overloaded(&message, wait_ms))
         })
     }
 

@@ -20,7 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-const retries = `{"methodConfig": [{"name": [{}], "retryPolicy": {"retryableStatusCodes": ["UNAVAILABLE"],
+const retries = `{"methodConfig": [{"name": [{"service": "berth.v1.Jobs"}], "retryPolicy": {"retryableStatusCodes": ["UNAVAILABLE"],
 	"maxAttempts": 5, "initialBackoff": "0.5s", "maxBackoff": "5s", "backoffMultiplier": 2}}]}`
 
 func main() {

@@ -21,7 +21,7 @@ use crate::public::PublicCertificate;
 
 const SERIAL_NUMBER_BYTES: usize = 16;
 
-/// What a server cannot learn about its names from a connection.
+/// The advertised host and the operator's certificate for the client port.
 #[derive(Debug, Clone, Default)]
 pub struct ServerNames {
     /// The DNS name or IP address that clients are told to use, without a port or brackets.
@@ -41,7 +41,7 @@ pub(crate) struct NameResolver {
 impl ResolvesServerCert for NameResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let chosen = self.choose(hello.server_name()).unwrap_or_else(|error| {
-            // Strangers can start handshakes, so a higher level would let them flood the log.
+            // Unauthenticated clients can start handshakes, so a higher level would let them flood the log.
             tracing::debug!(%error, "cannot certify the requested name; presenting the host's certificate");
             self.keys.certified_key()
         });

@@ -409,13 +409,6 @@ canonical!(enum Command {
 });
 
 impl Command {
-    /// Returns a command that creates or updates a tenant, and leaves its parent and policy unchanged.
-    pub fn apply_tenant(spec: TenantSpec) -> Command {
-        let defaults = TenantInTree::new(&spec.name);
-        let mask = UpdateMask::of(&["weight", "limit", "notify"]);
-        Command::ApplyTenants { tenants: vec![(TenantInTree { spec, ..defaults }, mask)], force: false }
-    }
-
     /// Returns a command that creates these tenants or replaces all of their settings.
     pub fn replace_tenants(tenants: Vec<TenantInTree>, force: bool) -> Command {
         let tenants = tenants.into_iter().map(|tenant| (tenant, UpdateMask::all())).collect();

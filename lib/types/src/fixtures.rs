@@ -7,7 +7,7 @@ use berth_transfer_spec::tree::Tree;
 
 use crate::assignment::{Labels, Launch, Limits, Program};
 use crate::blob::Digest;
-use crate::command::{ImageReport, Registration};
+use crate::command::{Command, ImageReport, Registration, TenantInTree, TenantSpec, UpdateMask};
 use crate::id::{AttemptHandle, JournalId, RunId};
 use crate::job_spec::template::Template;
 use crate::job_spec::{
@@ -18,6 +18,15 @@ use crate::job_spec::{
 use crate::model::{ContainerRuntime, DEFAULT_TENANT, ExecutorStatus, ImageDigest, NodeFacts};
 use crate::time::window::{Grid, Offset, Size};
 use crate::time::{Millis, Timestamp};
+
+impl Command {
+    /// Returns a command that creates or updates a tenant, and leaves its parent and policy unchanged.
+    pub fn apply_tenant(spec: TenantSpec) -> Command {
+        let defaults = TenantInTree::new(&spec.name);
+        let mask = UpdateMask::of(&["weight", "limit", "notify"]);
+        Command::ApplyTenants { tenants: vec![(TenantInTree { spec, ..defaults }, mask)], force: false }
+    }
+}
 
 /// The options of a built-in task, from a JSON object whose strings are templates.
 pub fn test_options(json: &str) -> OptionTree {

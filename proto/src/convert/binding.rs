@@ -11,15 +11,12 @@ use super::mask::Fields;
 use super::{Error, ErrorKind};
 use crate::{FieldMask, v1};
 
-/// Maximum encoded size of a binding. It is part of the node's certificate, and thus of every handshake.
-const BINDING_BYTES_MAX: usize = 8 * 1024;
-
 /// Validates and converts a binding.
 ///
 /// # Errors
 /// If a name is invalid, the binding is too large, or it sets an attribute that only the agent can know.
 pub fn from_proto(binding: v1::NodeBinding) -> Result<NodeBinding, Error> {
-    check_len(binding.encoded_len(), BINDING_BYTES_MAX, "binding")?;
+    check_len(binding.encoded_len(), NodeBinding::BYTES_MAX, "binding")?;
     let pool = if binding.pool.is_empty() { DEFAULT_POOL.to_owned() } else { binding.pool };
     check_name(&pool, NameKind::Object, "binding.pool")?;
     for tenant in &binding.tenants {

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::command::UpdateMask;
+use berth_types::name::NameKind;
+use berth_types::resources::NamedResources;
 
-use super::field::{check_len, check_text};
+use super::field::{check_len, check_name, check_text};
 use super::{Error, ErrorKind};
 use crate::FieldMask;
 
@@ -16,6 +18,8 @@ const PATH_BYTES_MAX: usize = 256;
 pub(super) struct Fields {
     known: Vec<&'static str>,
     maps: Vec<&'static str>,
+    /// The maps whose keys are resource names.
+    resource_maps: Vec<&'static str>,
     set: BTreeSet<String>,
 }
 
@@ -35,6 +39,12 @@ impl Fields {
         self.maps.push(path);
         self.set.extend(map.keys().map(|key| format!("{path}.{key}")));
         self
+    }
+
+    /// Adds a map whose keys are resource names.
+    pub(super) fn resources(mut self, path: &'static str, amounts: &NamedResources) -> Fields {
+        self.resource_maps.push(path);
+        self.map(path, amounts)
     }
 
     /// Returns the paths of `mask`, or those that are set if it has none.
@@ -63,6 +73,9 @@ impl Fields {
                 return Ok((*map).to_owned());
             }
             let key = key.trim_matches('`');
+            if self.resource_maps.contains(map) {
+                check_name(key, NameKind::Resource, "update_mask")?;
+            }
             if !key.is_empty() {
                 return Ok(format!("{map}.{key}"));
             }

@@ -40,7 +40,7 @@ fn fields(pool: &v1::PoolSpec) -> Fields {
         .value("scaling.provider", !scaling.provider.is_empty())
         .value("scaling.min", scaling.min.is_some())
         .value("scaling.max", scaling.max.is_some())
-        .map("scaling.shape", &scaling.shape)
+        .resources("scaling.shape", &scaling.shape)
         .map("scaling.attributes", &scaling.attributes)
         .value("scaling.executors", !scaling.executors.is_empty())
         .value("scaling.cool_down", scaling.cool_down.is_some())

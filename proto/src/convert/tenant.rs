@@ -58,10 +58,10 @@ fn fields(tenant: &v1::TenantSpec) -> Fields {
     Fields::default()
         .value("weight", tenant.weight.is_some())
         .value("parent", tenant.parent.is_some())
-        .map("limit", &tenant.limit)
-        .map("guarantee", &tenant.guarantee)
-        .map("borrowing_limit", &tenant.borrowing_limit)
-        .map("lending_limit", &tenant.lending_limit)
+        .resources("limit", &tenant.limit)
+        .resources("guarantee", &tenant.guarantee)
+        .resources("borrowing_limit", &tenant.borrowing_limit)
+        .resources("lending_limit", &tenant.lending_limit)
         .value("max_running", tenant.max_running.is_some())
         .value("max_queued", tenant.max_queued.is_some())
         .value("submissions_per_second", tenant.submissions_per_second.is_some())
@@ -76,6 +76,14 @@ fn from_proto(tenant: v1::TenantSpec) -> Result<TenantInTree, Error> {
         check_name(&parent, NameKind::Object, "parent")?;
     }
 
+    let (weight, weight_thousandths) = parse_weight(tenant.weight.unwrap_or(1.0))?;
+    let spec = TenantSpec {
+        name: tenant.name,
+        weight,
+        limit: amounts(tenant.limit, "limit")?,
+        notify: notify::from_proto(tenant.notify)?,
+    };
+
     let policy = v1::TenantPolicy {
         guarantee: tenant.guarantee,
         borrowing_limit: tenant.borrowing_limit,
@@ -85,15 +93,7 @@ fn from_proto(tenant: v1::TenantSpec) -> Result<TenantInTree, Error> {
         submissions_per_second: tenant.submissions_per_second,
         memory_overcommit: tenant.memory_overcommit.unwrap_or(false),
     };
-    from_view(v1::TenantView {
-        name: tenant.name,
-        weight: tenant.weight.unwrap_or(1.0),
-        limit: tenant.limit,
-        parent,
-        policy: Some(policy),
-        notify: tenant.notify,
-        ..v1::TenantView::default()
-    })
+    Ok(TenantInTree { spec, parent, policy: policy_from_proto(policy, weight_thousandths)? })
 }
 
 pub fn to_proto(tenant: &TenantInTree) -> v1::TenantSpec {
@@ -119,11 +119,7 @@ pub fn to_proto(tenant: &TenantInTree) -> v1::TenantSpec {
 /// # Errors
 /// If the weight, the quota settings or the channels are invalid.
 pub fn from_view(view: v1::TenantView) -> Result<TenantInTree, Error> {
-    let (weight, weight_thousandths) = split_weight(view.weight).ok_or_else(|| {
-        let rule = "must be between 0.001 and 4294967295, with at most three decimal places";
-        Error::at("weight", ErrorKind::Invalid(rule))
-    })?;
-
+    let (weight, weight_thousandths) = parse_weight(view.weight)?;
     let spec = TenantSpec {
         name: view.name,
         weight,
@@ -132,6 +128,13 @@ pub fn from_view(view: v1::TenantView) -> Result<TenantInTree, Error> {
     };
     let policy = policy_from_proto(view.policy.unwrap_or_default(), weight_thousandths)?;
     Ok(TenantInTree { spec, parent: view.parent, policy })
+}
+
+fn parse_weight(weight: f64) -> Result<(u32, u32), Error> {
+    split_weight(weight).ok_or_else(|| {
+        let rule = "must be between 0.001 and 4294967295, with at most three decimal places";
+        Error::at("weight", ErrorKind::Invalid(rule))
+    })
 }
 
 /// Splits a valid weight into its whole part and its thousandths.

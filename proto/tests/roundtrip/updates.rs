@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use berth_proto::convert::{Error, binding, calendar, pool, tenant};
 use berth_proto::{FieldMask, time, v1};
 use berth_types::command::{TenantInTree, UpdateMask};
-use berth_types::model::NodeBinding;
+use berth_types::model::{NodeBinding, PoolSpec};
 use berth_types::time::business::BusinessCalendar;
 
 /// A path, and a function that gives its field a value other than the default.
@@ -20,11 +20,11 @@ fn check_fields<M: Clone, T: Clone + PartialEq + Debug>(
     base: &M,
     setters: &[Setter<M>],
     convert: impl Fn(M, Option<FieldMask>) -> Result<(T, UpdateMask), Error>,
-    merge: impl Fn(&T, T, &UpdateMask) -> T,
+    merge: impl Fn(T, &T, &UpdateMask) -> T,
 ) {
     let update = |before: &T, message: M, mask: Option<FieldMask>| {
         let (value, mask) = convert(message, mask).unwrap();
-        merge(&value, before.clone(), &mask)
+        merge(before.clone(), &value, &mask)
     };
     let all_except = |omitted: &str| {
         let mut message = base.clone();
@@ -78,7 +78,7 @@ fn tenant_fields_are_independent() {
         ("memory_overcommit", |spec| spec.memory_overcommit = Some(true)),
         ("notify", |spec| spec.notify = vec![v1::Notify { channel: "ops".into(), on: Vec::new() }]),
     ];
-    check_fields(&acme(), setters, convert_tenant, TenantInTree::merged);
+    check_fields(&acme(), setters, convert_tenant, TenantInTree::with_update);
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn pool_fields_are_independent() {
         ("scaling.cool_down", |pool| scaling(pool).cool_down = Some(time::duration(1_000))),
         ("scaling.start_timeout", |pool| scaling(pool).start_timeout = Some(time::duration(2_000))),
     ];
-    check_fields(&base, setters, pool::from_proto, |spec, before, mask| spec.merged(Some(&before), mask));
+    check_fields(&base, setters, pool::from_proto, PoolSpec::with_update);
 
     // The maximum has no default, so it can only be removed with all of `scaling`.
     assert_eq!(
@@ -130,7 +130,7 @@ fn calendar_fields_are_independent() {
     let convert = |request: v1::SetCalendarRequest, update_mask: Option<FieldMask>| {
         calendar::from_proto(&v1::SetCalendarRequest { update_mask, ..request })
     };
-    check_fields(&v1::SetCalendarRequest::default(), setters, convert, BusinessCalendar::merged);
+    check_fields(&v1::SetCalendarRequest::default(), setters, convert, BusinessCalendar::with_update);
 }
 
 #[test]
@@ -140,5 +140,13 @@ fn binding_fields_are_independent() {
         ("attributes.zone", |binding| binding.attributes = [("zone".to_owned(), "a".to_owned())].into()),
         ("tenants", |binding| binding.tenants.push("acme".into())),
     ];
-    check_fields(&v1::NodeBinding::default(), setters, binding::update_from_proto, NodeBinding::merged);
+    check_fields(&v1::NodeBinding::default(), setters, binding::update_from_proto, NodeBinding::with_update);
+}
+
+#[test]
+fn a_mask_names_only_valid_resources() {
+    for path in ["limit.CPU", "guarantee.a b"] {
+        assert_eq!(convert_tenant(acme(), mask(path)).unwrap_err().path, "update_mask", "{path}");
+    }
+    assert!(binding::update_from_proto(v1::NodeBinding::default(), mask("attributes.Zone")).is_ok());
 }

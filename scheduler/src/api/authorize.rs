@@ -235,7 +235,7 @@ impl Authorized<'_> {
     /// space, so that it cannot block another's requests by using their keys first.
     pub(super) fn scoped_key(&self, key: RequestId) -> RequestId {
         let Some(tenant) = self.caller_scope().top() else { return key };
-        hash_to_key(&[key.0.to_be_bytes().as_slice(), tenant.as_bytes()].concat())
+        hash_to_key("tenant", &[key.0.to_be_bytes().as_slice(), tenant.as_bytes()].concat())
     }
 
     /// Proposes a command on behalf of the caller and waits for its reply.

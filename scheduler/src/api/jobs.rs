@@ -231,7 +231,7 @@ impl Jobs for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let selector = list::parse_selector(&request.selector)?;
-        let (jobs, next_page_token) = list::list(&view.state, admitted.scope(), &request, selector.as_ref());
+        let (jobs, next_page_token) = list::list(&view.state, admitted.scope(), &request, selector.as_ref())?;
         Ok(Response::new(v1::ListJobsReply { jobs, next_page_token, as_of_index: view.applied.index }))
     }
 }

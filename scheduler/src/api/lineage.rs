@@ -31,19 +31,14 @@ impl Lineage for Api {
         let view = admitted.read(request.stale_ok).await?;
         let scope = admitted.scope().clone();
         let state = &view.state;
-        let mut ordered = state.with_upstream(visible_datasets(state, &scope).into_iter());
-        ordered.retain(|dataset| {
-            can_see_dataset(&scope, state, *dataset) && state.dataset(*dataset).job.is_some()
-        });
 
-        let first = match pagination::parse_token(&request.page_token)?.map(DatasetHandle) {
-            Some(next) => {
-                ordered.iter().position(|dataset| *dataset == next).ok_or_else(pagination::invalid_token)?
-            }
-            None => 0,
-        };
+        // Handles never change, unlike the topological order, so no page skips a dataset.
+        let first = DatasetHandle(pagination::parse_token(&request.page_token)?.unwrap_or(0));
+        let rest = state.tables().datasets().range(first..).map(|(dataset, _)| *dataset);
         let (datasets, next_page_token) = pagination::paginate(
-            ordered.into_iter().skip(first),
+            rest.filter(|dataset| {
+                can_see_dataset(&scope, state, *dataset) && state.dataset(*dataset).job.is_some()
+            }),
             pagination::size(request.page_size),
             |dataset| render::dataset(state, *dataset),
             |dataset| dataset.0.to_string(),

@@ -61,9 +61,14 @@ pub(super) fn by_tenant_and_name<'a, T, R: Message>(
     token: &str,
     render: impl Fn(&str, &str, &T) -> R,
 ) -> Result<(Vec<R>, String), Status> {
-    let first = if token.is_empty() { ("", "") } else { token.split_once('/').ok_or_else(invalid_token)? };
+    let first = parse_tenant_and_name(token)?;
 
     let mut rest: Vec<_> = items.filter(|(tenant, name, _)| (*tenant, *name) >= first).collect();
+    if rest.len() > size {
+        // Only this page and the first item of the next one need sorting.
+        rest.select_nth_unstable_by_key(size, |(tenant, name, _)| (*tenant, *name));
+        rest.truncate(size + 1);
+    }
     rest.sort_unstable_by_key(|(tenant, name, _)| (*tenant, *name));
 
     Ok(paginate(
@@ -72,6 +77,14 @@ pub(super) fn by_tenant_and_name<'a, T, R: Message>(
         |(tenant, name, item)| render(tenant, name, item),
         |(tenant, name, _)| format!("{tenant}/{name}"),
     ))
+}
+
+/// Parses a token of the form `TENANT/NAME`. Both are empty for the first page.
+pub(super) fn parse_tenant_and_name(token: &str) -> Result<(&str, &str), Status> {
+    if token.is_empty() {
+        return Ok(("", ""));
+    }
+    token.split_once('/').ok_or_else(invalid_token)
 }
 
 /// Parses a token that consists of one value. Returns `None` for the first page.

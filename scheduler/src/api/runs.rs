@@ -34,6 +34,8 @@ use watch::Selection;
 const TASKS_SCANNED_MAX: usize = 250_000;
 /// Starts a page token that points into the pass over the failed tasks.
 const FAILURES_PREFIX: &str = "failed/";
+/// The step and index at which the first page of a run's tasks starts.
+const FIRST_TASK: (StepHandle, u32) = (StepHandle(0), 0);
 
 #[tonic::async_trait]
 impl Runs for Api {
@@ -84,7 +86,7 @@ impl Runs for Api {
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
         let (tasks, next_page_token) = match find_run_by_prefix(state, &request.run, admitted.scope())? {
-            FoundRun::Detailed(run) => task_page(state, &find_steps(state, run, &request.task)?, &request),
+            FoundRun::Detailed(run) => task_page(state, &find_steps(state, run, &request.task)?, &request)?,
             FoundRun::Summary(id) => {
                 let catalog = admitted.server.task_logs.segment_source.catalog();
                 CompactedRun::new(state, id).task_page(&catalog, &request)?
@@ -248,22 +250,22 @@ fn task_page(
     state: &State,
     steps: &[StepHandle],
     request: &v1::ListTasksRequest,
-) -> (Vec<v1::TaskView>, String) {
+) -> Result<(Vec<v1::TaskView>, String), Status> {
     let is_split = request.failed_only || request.failures_first;
     let (failures_from, rest_from) = match request.page_token.strip_prefix(FAILURES_PREFIX) {
-        Some(token) => (Some(token), ""),
-        None => (request.page_token.is_empty().then_some(""), request.page_token.as_str()),
+        Some(token) => (Some(parse_task_token(token)?), FIRST_TASK),
+        None => (request.page_token.is_empty().then_some(FIRST_TASK), parse_task_token(&request.page_token)?),
     };
-    let pass = |failures: bool, token| {
+    let pass = |failures: bool, start| {
         let sizes = steps.iter().filter_map(move |handle| {
             let step = state.tables().steps().get(*handle)?;
             let is_skipped = request.skip_arrays && state.task_spec(step).count != Count::Single;
             (!is_skipped).then_some((*handle, if failures { step.opened } else { step.size }))
         });
-        indexes_from(sizes, request.index, token).map(move |(step, index)| (failures, step, index))
+        indexes_from(sizes, request.index, start).map(move |(step, index)| (failures, step, index))
     };
     let passes = [
-        failures_from.filter(|_| is_split).map(|token| pass(true, token)),
+        failures_from.filter(|_| is_split).map(|start| pass(true, start)),
         (!request.failed_only).then(|| pass(false, rest_from)),
     ];
     let mut positions = passes.into_iter().flatten().flatten();
@@ -285,7 +287,7 @@ fn task_page(
         |((_, step, _), view)| render::with_value(state, *step, view.clone()),
         |(position, _)| to_token(*position),
     );
-    (tasks, if token.is_empty() { positions.next().map(to_token).unwrap_or_default() } else { token })
+    Ok((tasks, if token.is_empty() { positions.next().map(to_token).unwrap_or_default() } else { token }))
 }
 
 /// Returns `true` if a task ran and failed. Skipped, cancelled and upstream-failed tasks do not count.
@@ -300,16 +302,27 @@ fn has_failed(state: &State, task: TaskHandle) -> bool {
     }
 }
 
-/// Iterates over the task indexes of these steps, starting at the page token `STEP/INDEX`. Task handles
-/// cannot serve as page tokens, because they are assigned when a step opens, and steps can open in any order.
+/// Parses the page token `STEP/INDEX`. Task handles cannot serve as page tokens, because they are assigned when a
+/// step opens, and steps can open in any order.
+fn parse_task_token(token: &str) -> Result<(StepHandle, u32), Status> {
+    if token.is_empty() {
+        return Ok(FIRST_TASK);
+    }
+
+    let (step, index) = token.split_once('/').ok_or_else(pagination::invalid_token)?;
+    match (step.parse(), index.parse()) {
+        (Ok(step), Ok(index)) => Ok((StepHandle(step), index)),
+        _ => Err(pagination::invalid_token()),
+    }
+}
+
+/// Iterates over the task indexes of these steps from `start` on.
 fn indexes_from(
     sizes: impl Iterator<Item = (StepHandle, u32)>,
     only: Option<u32>,
-    token: &str,
+    start: (StepHandle, u32),
 ) -> impl Iterator<Item = (StepHandle, u32)> {
-    let (step, index) = token.split_once('/').unwrap_or_default();
-    let first_step = StepHandle(step.parse().unwrap_or(0));
-    let first = index.parse().unwrap_or(0);
+    let (first_step, first) = start;
     sizes.filter(move |(step, _)| *step >= first_step).flat_map(move |(step, size)| {
         let first = if step == first_step { first } else { 0 };
         let indexes = only.map_or(first..size, |only| first.max(only)..size.min(only.saturating_add(1)));
@@ -364,10 +377,19 @@ mod tests {
     fn task_page_resumes_within_step() {
         let list = |only, token| -> Vec<(u64, u32)> {
             let sizes = [(StepHandle(4), 1), (StepHandle(5), 3), (StepHandle(6), 2)];
-            indexes_from(sizes.into_iter(), only, token).map(|(step, index)| (step.0, index)).collect()
+            indexes_from(sizes.into_iter(), only, parse_task_token(token).unwrap())
+                .map(|(step, index)| (step.0, index))
+                .collect()
         };
         assert_eq!(list(None, "").len(), 6);
         assert_eq!(list(None, "5/2"), [(5, 2), (6, 0), (6, 1)]);
         assert_eq!(list(Some(1), ""), [(5, 1), (6, 1)]);
+    }
+
+    #[test]
+    fn rejects_malformed_task_tokens() {
+        for token in ["nonsense", "1", "1/", "a/1", "1/-1"] {
+            assert!(parse_task_token(token).is_err(), "{token}");
+        }
     }
 }

@@ -35,7 +35,7 @@ impl Services for Api {
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
         let selector = list::parse_selector(&request.selector)?;
-        let matching = list::jobs_from(state, admitted.scope(), &request.page_token)
+        let matching = list::jobs_from(state, admitted.scope(), &request.page_token)?
             .filter(|job| state.job(*job).name.contains(&request.name_contains))
             .filter(|job| list::is_selected(state, selector.as_ref(), *job))
             .filter_map(|job| ServiceSnapshot::of(state, job))

@@ -63,22 +63,20 @@ impl Tenants for Api {
         let view = admitted.read(request.stale_ok).await?;
         let top =
             (!request.tenant.is_empty()).then(|| find_tenant(&view.state, &request.tenant)).transpose()?;
-        let (mut sums, since) = metering::sums(&view.state, days, admitted.server.log.time().time);
+        let usage = metering::RecentUsage::new(&view.state, days, admitted.server.log.time().time);
         let seen = view.state.index().tenants().range(request.page_token..).filter(|(name, tenant)| {
             admitted.caller_scope().includes(name) && view.state.index().quotas.is_within(**tenant, top)
         });
         let (tenants, next_page_token) = pagination::paginate(
             seen,
             pagination::size(request.page_size),
-            |&(_, tenant)| {
-                render::tenant_usage(&view.state, *tenant, &sums.remove(tenant).unwrap_or_default())
-            },
+            |&(_, tenant)| render::tenant_usage(&view.state, *tenant, &usage.total(*tenant)),
             |(name, _)| (*name).clone(),
         );
         Ok(Response::new(v1::TenantUsageReply {
             tenants,
             next_page_token,
-            since: Some(time::timestamp(since.0)),
+            since: Some(time::timestamp(usage.since().0)),
         }))
     }
 

@@ -409,7 +409,7 @@ fn apply_tenants(state: &State, tenants: &[(TenantInTree, UpdateMask)]) -> Audit
     let lines = tenants.iter().flat_map(|(tenant, mask)| {
         let owner = if tenants.len() > 1 { format!("{}, ", tenant.spec.name) } else { String::new() };
         let current = state.tenant_in_tree(&tenant.spec.name);
-        let differences = current.diff(&tenant.merged(current.clone(), mask));
+        let differences = current.diff(&current.clone().with_update(tenant, mask));
         differences
             .into_iter()
             .flat_map(move |[name, before, after]| changed(&format!("{owner}{name}"), before, after))
@@ -435,7 +435,8 @@ fn quoted_note(note: &str) -> impl Iterator<Item = String> {
 fn pool_diff(state: &State, spec: &PoolSpec, mask: &UpdateMask) -> Vec<String> {
     let current = state.pool(&spec.name).map(|pool| &pool.spec);
     let before = current.map(settings).unwrap_or_default();
-    let after = settings(&spec.merged(current, mask));
+    let after =
+        settings(&current.cloned().unwrap_or_else(|| PoolSpec::new(&spec.name)).with_update(spec, mask));
 
     let removed = before.iter().filter(|line| !after.contains(line)).map(|line| format!("- {line}"));
     let new = after.iter().filter(|line| !before.contains(line)).map(|line| format!("+ {line}"));

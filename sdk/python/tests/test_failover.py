@@ -241,6 +241,20 @@ def test_broken_stream_of_a_stub_is_not_repeated(monkeypatch: pytest.MonkeyPatch
         next(replies)
 
 
+def test_stream_of_a_stub_fails_if_its_server_hangs(cluster: Cluster) -> None:
+    server = cluster.leader_first()[-1]
+    with berth.Client(server, token=cluster.token, timeout=2) as client:
+        replies = client.stream(stubs.Runs.Watch, runs_pb2.WatchRunsRequest())
+        next(replies)
+
+        cluster.processes[server].send_signal(signal.SIGSTOP)
+        try:
+            with pytest.raises(berth.Unavailable, match="timed out"):
+                list(replies)
+        finally:
+            cluster.processes[server].send_signal(signal.SIGCONT)
+
+
 def test_tries_leader_hint_first_and_all_servers_before_backoff() -> None:
     retry = RetryState(["a", "b", "c"], None)
     assert retry.on_failure("a", grpc_error("NOT_LEADER", "c"), 9) == NextAttempt("c", 0)

@@ -23,7 +23,7 @@ use crate::client::config::Config;
 use crate::client::endpoint::{Connection, Endpoint};
 use crate::client::endpoint_pool::EndpointPool;
 use crate::client::idempotency_key::{IdempotencyKey, WriteKey};
-use crate::client::status::{Failover, Verdict, classify};
+use crate::client::status::{Cause, Failover, Verdict, classify};
 use crate::error::{Error, Rejection, ServerFailure};
 use crate::retry::{Candidates, Failure, GiveUp, RetryState};
 
@@ -101,6 +101,8 @@ impl Client {
     /// instead of failing with [`Error::Unreachable`], [`Error::NoLeader`], [`Error::Overloaded`] or
     /// [`Error::AwaitingResume`]. Writes keep their deadline. [`Client::exec`], [`Client::files`] and
     /// [`Client::snapshot`] cannot resume a broken stream.
+    ///
+    /// A read still fails if, for a whole deadline, every server belongs to another cluster or lacks the method.
     #[must_use]
     pub fn reconnecting(&self) -> Client {
         Client { reconnects: true, ..self.clone() }
@@ -243,10 +245,11 @@ impl Client {
             }
 
             let Err(error) = state.handle_failure(verdict).await else { continue };
-            let is_outage = matches!(
-                error,
-                Error::Unreachable { .. } | Error::NoLeader { .. } | Error::Overloaded { .. }
-            );
+            let is_outage = match error {
+                Error::Unreachable { .. } => state.common_cause != Some(Cause::Incompatible),
+                Error::NoLeader { .. } | Error::Overloaded { .. } => true,
+                _ => false,
+            };
             if !(may_wait && is_outage && self.has_responded()) {
                 return Err(error);
             }
@@ -274,8 +277,8 @@ struct PendingRequest<'a> {
     started: Instant,
     /// The pool's count of responses when the request started.
     responses_before: u64,
-    /// True if no server was listening at any address tried so far.
-    all_refused: Option<bool>,
+    /// The cause of all failures so far, or [`Cause::Other`] if they differ.
+    common_cause: Option<Cause>,
     retry: RetryState<Arc<Endpoint>>,
     /// The latest failure from each server.
     tried: Vec<ServerFailure>,
@@ -290,7 +293,7 @@ impl PendingRequest<'_> {
             once: false,
             started: Instant::now(),
             responses_before: pool.responses(),
-            all_refused: None,
+            common_cause: None,
             retry,
             tried: Vec::new(),
         }
@@ -298,7 +301,8 @@ impl PendingRequest<'_> {
 
     fn remaining(&self) -> Duration {
         let config = self.pool.config();
-        let no_server_listening = self.all_refused == Some(true) && !self.pool.has_responded();
+        let no_server_listening =
+            self.common_cause == Some(Cause::NotListening) && !self.pool.has_responded();
         let limit =
             if no_server_listening { config.deadline.min(config.refused_timeout) } else { config.deadline };
         limit.saturating_sub(self.started.elapsed())
@@ -323,6 +327,7 @@ impl PendingRequest<'_> {
             {
                 Err(GiveUp::Overloaded) => return Err(Error::Overloaded { message, retry_after: after }),
                 delay => {
+                    self.record_cause(Cause::Other);
                     self.record_failure(message);
                     delay
                 }
@@ -339,8 +344,8 @@ impl PendingRequest<'_> {
     }
 
     fn fail_over(&mut self, why: Failover) -> Result<Duration, GiveUp> {
-        let Failover { reason, leader, no_leader, maybe_applied, refused } = why;
-        self.all_refused = Some(refused && self.all_refused.unwrap_or(true));
+        let Failover { reason, leader, no_leader, maybe_applied, cause } = why;
+        self.record_cause(cause);
         tracing::debug!(endpoint = self.retry.server().name(), reason, "trying another server");
         self.record_failure(reason);
         if self.once && maybe_applied {
@@ -353,6 +358,11 @@ impl PendingRequest<'_> {
         };
         let random = IdempotencyKey::random().bytes()[0];
         self.retry.fail_over(Failure { no_leader, maybe_applied }, options, self.remaining(), random)
+    }
+
+    fn record_cause(&mut self, cause: Cause) {
+        let is_common = self.common_cause.is_none_or(|earlier| earlier == cause);
+        self.common_cause = Some(if is_common { cause } else { Cause::Other });
     }
 
     fn record_failure(&mut self, reason: String) {

@@ -1,7 +1,6 @@
 //! `berth node list | show | cordon | drain | undrain | remove | leave | revoke | admit | bind | unbind`
 
 use std::collections::BTreeSet;
-use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use berth_client::api::{NodeBinding, NodeView, ServiceInstanceState};
@@ -275,19 +274,34 @@ async fn remaining_instances(client: &Client, node: &str) -> Result<BTreeSet<Str
     Ok(lines)
 }
 
-/// Waits until a node is drained. Prints the number of remaining tasks whenever it changes.
+/// Waits until a node is drained, the limit has passed or the user interrupts.
 async fn wait_until_drained(
     session: &Session,
     client: &Client,
     name: &str,
     limit: Option<DurationArg>,
 ) -> Result<Exit, Failure> {
-    let mut deadline = pin!(tokio::time::sleep(limit.map_or(Duration::MAX, DurationArg::get)));
+    tokio::select! {
+        drained = Box::pin(follow_drain(session, client, name)) => drained,
+        () = tokio::time::sleep(limit.map_or(Duration::MAX, DurationArg::get)) => {
+            let message = format!("timed out waiting for node {} to drain; the drain continues", berth_spec::escape(name));
+            Err(Failure::new(Exit::TimedOut, None, message).help(format!("run `berth node show {name}` to see the remaining tasks")))
+        }
+        _ = tokio::signal::ctrl_c() => {
+            session.output.info("\nthe drain continues. Status: berth node show NAME   cancel: berth node undrain NAME");
+            Err(Failure::silent(Exit::Interrupted))
+        }
+    }
+}
+
+/// Prints the number of remaining tasks whenever it changes, until the node is drained.
+async fn follow_drain(session: &Session, client: &Client, name: &str) -> Result<Exit, Failure> {
+    let reconnecting = client.reconnecting();
     let mut last_reported = None;
     let mut reasons = BTreeSet::new();
     let mut next_explanation = Instant::now() + DRAIN_EXPLAIN_INTERVAL;
     loop {
-        match client.node(name).await {
+        match reconnecting.node(name).await {
             Ok(node) if node.drain.is_none() => {
                 let message = format!("{}: the drain was cancelled", berth_spec::escape(name));
                 return Err(Failure::new(Exit::QuotaOrConflict, Code::Conflict, message));
@@ -314,9 +328,6 @@ async fn wait_until_drained(
                     next_explanation = Instant::now() + DRAIN_EXPLAIN_INTERVAL;
                 }
             }
-            Err(error) if error.is_retryable() => {
-                session.output.warn(&Failure::from(error).summary());
-            }
             // The node was removed in the meantime, which is only possible once it has no tasks.
             Err(Error::NotFound { .. }) if last_reported.is_some() => {
                 let text = format!("{}: removed\n", berth_spec::escape(name));
@@ -324,17 +335,7 @@ async fn wait_until_drained(
             }
             Err(error) => return Err(error.into()),
         }
-        tokio::select! {
-            () = tokio::time::sleep(DRAIN_POLL_INTERVAL) => {}
-            () = &mut deadline => {
-                let message = format!("timed out waiting for node {} to drain; the drain continues", berth_spec::escape(name));
-                return Err(Failure::new(Exit::TimedOut, None, message).help(format!("run `berth node show {name}` to see the remaining tasks")));
-            }
-            _ = tokio::signal::ctrl_c() => {
-                session.output.info("\nthe drain continues. Status: berth node show NAME   cancel: berth node undrain NAME");
-                return Err(Failure::silent(Exit::Interrupted));
-            }
-        }
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
     }
 }
 

@@ -1,7 +1,7 @@
 //! `berth batch list | show | wait | pause | resume | cancel`, and the options that `berth job backfill` and
 //! `berth repair` share.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use berth_client::api::{BatchKind, BatchState, BatchView};
 use berth_client::{BatchAction, BatchFilter, Client, IdempotencyKey};
@@ -130,32 +130,40 @@ impl WaitArgs {
         client: &Client,
         mut batch: BatchView,
     ) -> Result<Exit, Failure> {
-        let deadline = self.timeout.map(|limit| Instant::now() + limit.get());
-        let mut last_progress = String::new();
-        let exit = loop {
-            match batch.state() {
-                _ if !self.wait => break Exit::Ok,
-                // A backfill without dates is never started, so it remains `planned`.
-                BatchState::Succeeded | BatchState::Planned => break Exit::Ok,
-                BatchState::Failed | BatchState::Cancelled => break Exit::RunFailed,
-                _ if deadline.is_some_and(|deadline| Instant::now() >= deadline) => break Exit::TimedOut,
-                _ => {}
-            }
-            let progress = view::progress(&batch);
-            if progress != last_progress {
-                session.output.info(&progress);
-                last_progress = progress;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-            match client.batch(batch.id).await {
-                Ok(newer) => batch = BatchView { note: updated_note(&batch.note, &newer.note), ..newer },
-                // Keep waiting: the batch is committed to the Raft log and continues once a leader is elected.
-                Err(error) if error.is_retryable() => {}
-                Err(error) => return Err(error.into()),
-            }
+        let exit = if self.wait {
+            let limit = self.timeout.map_or(Duration::MAX, DurationArg::get);
+            let finished = Box::pin(follow(session, client, &mut batch));
+            tokio::time::timeout(limit, finished).await.unwrap_or(Ok(Exit::TimedOut))?
+        } else {
+            Exit::Ok
         };
+
         session.output.data(|| view::show(&batch), || json::render(&batch))?;
         Ok(exit)
+    }
+}
+
+/// Keeps `batch` up to date and prints its progress until it finishes.
+async fn follow(session: &Session, client: &Client, batch: &mut BatchView) -> Result<Exit, Failure> {
+    let client = client.reconnecting();
+    let mut last_progress = String::new();
+    loop {
+        match batch.state() {
+            // A backfill without dates is never started, so it remains `planned`.
+            BatchState::Succeeded | BatchState::Planned => return Ok(Exit::Ok),
+            BatchState::Failed | BatchState::Cancelled => return Ok(Exit::RunFailed),
+            _ => {}
+        }
+
+        let progress = view::progress(batch);
+        if progress != last_progress {
+            session.output.info(&progress);
+            last_progress = progress;
+        }
+
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let newer = client.batch(batch.id).await?;
+        *batch = BatchView { note: updated_note(&batch.note, &newer.note), ..newer };
     }
 }
 

@@ -42,15 +42,14 @@ impl TenantInTree {
         TenantInTree { spec, parent: String::new(), policy: TenantPolicy::default() }
     }
 
-    /// Returns `before` with the settings that `mask` selects from `self`.
-    pub fn merged(&self, before: TenantInTree, mask: &UpdateMask) -> TenantInTree {
-        let mut merged = before;
-        mask.copy("parent", &self.parent, &mut merged.parent);
-        mask.copy("weight", &self.spec.weight, &mut merged.spec.weight);
-        mask.copy_map("limit", &self.spec.limit, &mut merged.spec.limit);
-        mask.copy("notify", &self.spec.notify, &mut merged.spec.notify);
+    /// Replaces the settings that `mask` selects with those of `update`.
+    pub fn with_update(mut self, update: &TenantInTree, mask: &UpdateMask) -> TenantInTree {
+        mask.copy("parent", &update.parent, &mut self.parent);
+        mask.copy("weight", &update.spec.weight, &mut self.spec.weight);
+        mask.copy_map("limit", &update.spec.limit, &mut self.spec.limit);
+        mask.copy("notify", &update.spec.notify, &mut self.spec.notify);
 
-        let (from, to) = (&self.policy, &mut merged.policy);
+        let (from, to) = (&update.policy, &mut self.policy);
         mask.copy("weight", &from.weight_thousandths, &mut to.weight_thousandths);
         mask.copy_map("guarantee", &from.guarantee, &mut to.guarantee);
         mask.copy_map("borrowing_limit", &from.borrowing_limit, &mut to.borrowing_limit);
@@ -59,7 +58,7 @@ impl TenantInTree {
         mask.copy("max_queued", &from.queued_max, &mut to.queued_max);
         mask.copy("submissions_per_second", &from.submissions_per_second, &mut to.submissions_per_second);
         mask.copy("memory_overcommit", &from.memory_overcommit, &mut to.memory_overcommit);
-        merged
+        self
     }
 
     pub fn weight_milli(&self) -> u64 {

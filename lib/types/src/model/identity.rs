@@ -78,13 +78,15 @@ pub struct NodeBinding {
 canonical!(NodeBinding { 1: pool, 2: attributes, 3: tenants });
 
 impl NodeBinding {
-    /// Returns `before` with the settings that `mask` selects from `self`.
-    pub fn merged(&self, before: NodeBinding, mask: &UpdateMask) -> NodeBinding {
-        let mut merged = before;
-        mask.copy("pool", &self.pool, &mut merged.pool);
-        mask.copy_map("attributes", &self.attributes, &mut merged.attributes);
-        mask.copy("tenants", &self.tenants, &mut merged.tenants);
-        merged
+    /// Maximum encoded size of a binding. It is part of the node's certificate, and thus of every handshake.
+    pub const BYTES_MAX: usize = 8 * 1024;
+
+    /// Replaces the settings that `mask` selects with those of `update`.
+    pub fn with_update(mut self, update: &NodeBinding, mask: &UpdateMask) -> NodeBinding {
+        mask.copy("pool", &update.pool, &mut self.pool);
+        mask.copy_map("attributes", &update.attributes, &mut self.attributes);
+        mask.copy("tenants", &update.tenants, &mut self.tenants);
+        self
     }
 
     /// Returns whether an attribute describes the agent itself, so that an operator cannot set it.

@@ -26,20 +26,22 @@ pub struct PoolSpec {
 canonical!(PoolSpec { 1: name, 2: packing, 3: scaling });
 
 impl PoolSpec {
-    /// Returns `before`, or the defaults for a new pool, with the settings that `mask` selects from `self`.
-    pub fn merged(&self, before: Option<&PoolSpec>, mask: &UpdateMask) -> PoolSpec {
-        let mut packing = before.map(|pool| pool.packing).unwrap_or_default();
-        mask.copy("policy", &self.packing, &mut packing);
+    /// Creates a pool with the default policy and no autoscaling.
+    pub fn new(name: &str) -> PoolSpec {
+        PoolSpec { name: name.to_owned(), packing: Packing::default(), scaling: None }
+    }
 
-        let mut scaling = before.and_then(|pool| pool.scaling.clone());
+    /// Replaces the settings that `mask` selects with those of `update`.
+    pub fn with_update(mut self, update: &PoolSpec, mask: &UpdateMask) -> PoolSpec {
+        mask.copy("policy", &update.packing, &mut self.packing);
+
         if mask.covers("scaling") {
-            scaling.clone_from(&self.scaling);
+            self.scaling.clone_from(&update.scaling);
         } else if mask.below("scaling").next().is_some() {
-            let requested = self.scaling.clone().unwrap_or_default();
-            scaling = Some(requested.merged(scaling.unwrap_or_default(), mask));
+            let requested = update.scaling.clone().unwrap_or_default();
+            self.scaling = Some(self.scaling.unwrap_or_default().with_update(&requested, mask));
         }
-
-        PoolSpec { name: self.name.clone(), packing, scaling }
+        self
     }
 }
 
@@ -98,17 +100,16 @@ impl Default for Scaling {
 }
 
 impl Scaling {
-    fn merged(&self, before: Scaling, mask: &UpdateMask) -> Scaling {
-        let mut merged = before;
-        mask.copy("scaling.provider", &self.provider, &mut merged.provider);
-        mask.copy("scaling.min", &self.min, &mut merged.min);
-        mask.copy("scaling.max", &self.max, &mut merged.max);
-        mask.copy_map("scaling.shape", &self.shape.resources, &mut merged.shape.resources);
-        mask.copy_map("scaling.attributes", &self.shape.attributes, &mut merged.shape.attributes);
-        mask.copy("scaling.executors", &self.shape.executors, &mut merged.shape.executors);
-        mask.copy("scaling.cool_down", &self.cool_down, &mut merged.cool_down);
-        mask.copy("scaling.start_timeout", &self.start_timeout, &mut merged.start_timeout);
-        merged
+    fn with_update(mut self, update: &Scaling, mask: &UpdateMask) -> Scaling {
+        mask.copy("scaling.provider", &update.provider, &mut self.provider);
+        mask.copy("scaling.min", &update.min, &mut self.min);
+        mask.copy("scaling.max", &update.max, &mut self.max);
+        mask.copy_map("scaling.shape", &update.shape.resources, &mut self.shape.resources);
+        mask.copy_map("scaling.attributes", &update.shape.attributes, &mut self.shape.attributes);
+        mask.copy("scaling.executors", &update.shape.executors, &mut self.shape.executors);
+        mask.copy("scaling.cool_down", &update.cool_down, &mut self.cool_down);
+        mask.copy("scaling.start_timeout", &update.start_timeout, &mut self.start_timeout);
+        self
     }
 }
 

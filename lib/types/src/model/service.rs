@@ -123,20 +123,6 @@ pub enum RolloutState {
 
 canonical!(enum RolloutState { 1: Rolling, 2: Canary, 3: Done, 4: Reverting, 5: Reverted, 6: Paused });
 
-impl RolloutState {
-    /// Returns the name used in CLI output and JSON.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            RolloutState::Rolling => "rolling",
-            RolloutState::Canary => "canary",
-            RolloutState::Done => "done",
-            RolloutState::Reverting => "reverting",
-            RolloutState::Reverted => "reverted",
-            RolloutState::Paused => "paused",
-        }
-    }
-}
-
 /// Why an update did not continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RolloutFailure {

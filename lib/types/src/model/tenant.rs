@@ -205,12 +205,3 @@ pub enum PreemptionCause {
 }
 
 canonical!(enum PreemptionCause { 1: Reclaim, 2: FairShare });
-
-impl PreemptionCause {
-    pub fn description(self) -> &'static str {
-        match self {
-            PreemptionCause::Reclaim => "reclaim",
-            PreemptionCause::FairShare => "fair share",
-        }
-    }
-}

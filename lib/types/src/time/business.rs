@@ -59,12 +59,11 @@ impl BusinessCalendar {
         Ok(BusinessCalendar { weekdays: bits, holidays: dates.into_iter().map(number).collect() })
     }
 
-    /// Returns `before` with the settings that `mask` selects from `self`.
-    pub fn merged(&self, before: BusinessCalendar, mask: &UpdateMask) -> BusinessCalendar {
-        let mut merged = before;
-        mask.copy("weekdays", &self.weekdays, &mut merged.weekdays);
-        mask.copy("holidays", &self.holidays, &mut merged.holidays);
-        merged
+    /// Replaces the settings that `mask` selects with those of `update`.
+    pub fn with_update(mut self, update: &BusinessCalendar, mask: &UpdateMask) -> BusinessCalendar {
+        mask.copy("weekdays", &update.weekdays, &mut self.weekdays);
+        mask.copy("holidays", &update.holidays, &mut self.holidays);
+        self
     }
 
     /// Checks that the weekdays and holidays together do not close the business for too long.

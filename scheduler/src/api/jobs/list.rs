@@ -23,9 +23,9 @@ pub(in crate::api) fn list(
     scope: &Scope,
     request: &v1::ListJobsRequest,
     selector: Option<&Selector>,
-) -> (Vec<v1::JobView>, String) {
+) -> Result<(Vec<v1::JobView>, String), Status> {
     let mut filter_budget = SearchBudget::default();
-    let jobs = jobs_from(state, scope, &request.page_token).filter(|handle| {
+    let jobs = jobs_from(state, scope, &request.page_token)?.filter(|handle| {
         let job = state.job(*handle);
         job.name.contains(&request.name_contains)
             && (request.repository.is_empty()
@@ -42,12 +42,12 @@ pub(in crate::api) fn list(
     let size = pagination::size(request.page_size);
     let view = |job: &JobHandle| render::job(state, *job, runs, false, &mut view_budget);
     if request.firing_next {
-        return (
+        return Ok((
             pagination::first_page(firing_next(state, jobs, size).into_iter(), size, view),
             String::new(),
-        );
+        ));
     }
-    pagination::paginate(jobs, size, view, |job| page_token(state, *job))
+    Ok(pagination::paginate(jobs, size, view, |job| page_token(state, *job)))
 }
 
 /// Returns the jobs and services in a scope by tenant and name, starting at a page token.
@@ -55,14 +55,14 @@ pub(in crate::api) fn jobs_from<'a>(
     state: &'a State,
     scope: &'a Scope,
     token: &'a str,
-) -> impl Iterator<Item = JobHandle> {
-    let (tenant, job) = token.split_once('/').unwrap_or_default();
+) -> Result<impl Iterator<Item = JobHandle>, Status> {
+    let (tenant, job) = pagination::parse_tenant_and_name(token)?;
     let tenants = state
         .index()
         .tenants()
         .iter()
         .filter(move |(name, _)| scope.includes(name) && name.as_str() >= tenant);
-    tenants.flat_map(move |(name, owner)| jobs_of(state, *owner, if name == tenant { job } else { "" }))
+    Ok(tenants.flat_map(move |(name, owner)| jobs_of(state, *owner, if name == tenant { job } else { "" })))
 }
 
 /// Returns the token of the page that starts with a job.

@@ -45,7 +45,7 @@ impl Calendars for Api {
     ) -> Result<Response<v1::ListCalendarsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
-        let (first_tenant, first_name) = request.page_token.split_once('/').unwrap_or_default();
+        let (first_tenant, first_name) = pagination::parse_tenant_and_name(&request.page_token)?;
         let tenants = view.state.index().tenants().iter();
         let tenants =
             tenants.filter(|(name, _)| admitted.scope().includes(name) && name.as_str() >= first_tenant);

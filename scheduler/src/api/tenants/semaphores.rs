@@ -39,7 +39,7 @@ impl Semaphores for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let state = &view.state;
-        let (first_tenant, first_name) = request.page_token.split_once('/').unwrap_or_default();
+        let (first_tenant, first_name) = pagination::parse_tenant_and_name(&request.page_token)?;
         let tenants = state
             .index()
             .tenants()

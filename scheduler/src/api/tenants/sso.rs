@@ -72,7 +72,7 @@ fn private_source<T>(request: &Request<T>) -> Result<String, Status> {
 /// Derives the idempotency key for creating a token. The client chooses `hash`, and must not be able to choose a key
 /// in the operators' key space with it.
 fn request_key(hash: TokenHash) -> RequestId {
-    hash_to_key(&[b"sso:".as_slice(), hash.0.to_be_bytes().as_slice()].concat())
+    hash_to_key("sso", &hash.0.to_be_bytes())
 }
 
 /// Derives a token's name from the low 40 bits of its hash.

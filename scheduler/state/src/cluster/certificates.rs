@@ -35,7 +35,7 @@ impl State {
             let pool = self.node_named(node).map_or(DEFAULT_POOL, |handle| self.node(handle).facts.pool());
             NodeBinding { pool: pool.to_owned(), attributes: [].into(), tenants: [].into() }
         });
-        update.merged(before, mask)
+        before.with_update(update, mask)
     }
 
     /// Iterates over the certificates that have not been revoked, with their node names.

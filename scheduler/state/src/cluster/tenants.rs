@@ -21,11 +21,11 @@ pub(crate) fn apply_tenants(
     force: bool,
 ) -> Result<Reply, Rejection> {
     let mut tenants = Vec::with_capacity(updates.len());
-    for (at, (update, mask)) in updates.iter().enumerate() {
-        let tenant = update.merged(cx.state.tenant_in_tree(&update.spec.name), mask);
-        checks::resources_are_few(at, &tenant)?;
+    for (index, (update, mask)) in updates.iter().enumerate() {
+        let tenant = cx.state.tenant_in_tree(&update.spec.name).with_update(update, mask);
+        checks::resource_count_is_within_limit(index, &tenant)?;
         if !force {
-            checks::resources_are_known(cx.state, at, &tenant, mask)?;
+            checks::resources_are_known(cx.state, index, &tenant)?;
         }
         tenants.push(tenant);
     }

@@ -103,15 +103,6 @@ impl State {
 }
 
 impl Health {
-    /// Returns the name used in CLI output and JSON.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Health::Stalled(_) => "stalled",
-            Health::Blocked(_) | Health::Disjoint => "blocked",
-            Health::Ended(_) => "ended",
-        }
-    }
-
     /// Returns false if the job has stopped because a spec says so.
     pub fn needs_attention(self) -> bool {
         !matches!(self, Health::Ended(_))

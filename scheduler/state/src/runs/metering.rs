@@ -5,8 +5,8 @@
 
 mod contention;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Range, RangeBounds};
+use std::collections::BTreeSet;
+use std::ops::{Range, RangeBounds, RangeInclusive};
 
 use berth_types::id::TenantHandle;
 use berth_types::model::{TenantDay, USAGE_RETENTION_DAYS};
@@ -20,22 +20,42 @@ pub(super) use contention::count_contended_usage;
 
 const DAY_S: u64 = 86_400;
 
-/// Returns each tenant's total usage for the last `days` days, including today, and the start of that period.
-pub fn sums(state: &State, days: u64, now: Timestamp) -> (BTreeMap<TenantHandle, TenantDay>, Timestamp) {
-    let mut state = state.clone();
-    meter_until(&mut state, now);
-    let first = (day_of(now) + 1).saturating_sub(days);
-    let mut sums: BTreeMap<TenantHandle, TenantDay> = BTreeMap::new();
-    for ((_, tenant), day) in state.tables.tenant_days().range((first, TenantHandle(0))..) {
-        let sum = sums.entry(*tenant).or_default();
-        for (sum, day) in [(&mut sum.used, &day.used), (&mut sum.borrowed, &day.borrowed)] {
-            day.iter().for_each(|(resource, amount)| *sum.entry(*resource).or_default() += amount);
-        }
-        sum.owed_s += day.owed_s;
-        sum.longest_owed_s = sum.longest_owed_s.max(day.longest_owed_s);
-        sum.preempted += day.preempted;
+/// The usage records of recent days, which are summed only for the tenants that a caller asks for.
+#[derive(Debug)]
+pub struct RecentUsage {
+    state: State,
+    days: RangeInclusive<u64>,
+}
+
+impl RecentUsage {
+    /// Covers the last `days` days, including today until `now`.
+    pub fn new(state: &State, days: u64, now: Timestamp) -> RecentUsage {
+        let first = (day_of(now) + 1).saturating_sub(days);
+        let last = day_of(now.max(state.time()));
+
+        let mut state = state.clone();
+        meter_until(&mut state, now);
+        RecentUsage { state, days: first..=last }
     }
-    (sums, Timestamp(first * DAY_S * 1000))
+
+    /// Returns the start of the first day.
+    pub fn since(&self) -> Timestamp {
+        Timestamp(self.days.start() * DAY_S * 1000)
+    }
+
+    pub fn total(&self, tenant: TenantHandle) -> TenantDay {
+        let mut sum = TenantDay::default();
+        for number in self.days.clone() {
+            let Some(day) = self.state.tables.tenant_days().get(&(number, tenant)) else { continue };
+            for (sum, day) in [(&mut sum.used, &day.used), (&mut sum.borrowed, &day.borrowed)] {
+                day.iter().for_each(|(resource, amount)| *sum.entry(*resource).or_default() += amount);
+            }
+            sum.owed_s += day.owed_s;
+            sum.longest_owed_s = sum.longest_owed_s.max(day.longest_owed_s);
+            sum.preempted += day.preempted;
+        }
+        sum
+    }
 }
 
 /// Records usage for the whole seconds between the state's current time and `now`.

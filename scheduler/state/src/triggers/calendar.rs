@@ -31,7 +31,7 @@ pub(crate) fn set_calendar(
     }
 
     let before = cx.state.calendar(tenant, &name);
-    let calendar = update.merged(before.map(|old| (**old).clone()).unwrap_or_default(), mask);
+    let calendar = before.map(|old| (**old).clone()).unwrap_or_default().with_update(update, mask);
     calendar.check().map_err(|error| Rejection::Invalid(error.to_string()))?;
 
     let charged = before.map_or(0, |old| old.memory());

@@ -41,10 +41,29 @@ function traceRequest(text, datasets, defaultTenant) {
   };
 }
 
+/** Sorts datasets topologically, by depth-first search. */
+function producersFirst(datasets) {
+  const unvisited = new Map(datasets.map((dataset) => [`${dataset.tenant}/${dataset.job}`, dataset]));
+  const sorted = [];
+  const visit = (name) => {
+    const dataset = unvisited.get(name);
+    if (!dataset) return;
+
+    unvisited.delete(name);
+    for (const producer of dataset.inputs.flatMap((input) => input.producers)) visit(producer);
+    sorted.push(dataset);
+  };
+
+  for (const name of unvisited.keys()) visit(name);
+  return sorted;
+}
+
 export function Lineage({ query }) {
   const datasets = useAll(["datasets"], { tenant: query.tenant });
   const renderDatasets = (items) =>
-    items.length || query.q ? html`<${Datasets} datasets=${items} query=${query} />` : html`<${EmptyState} />`;
+    items.length || query.q
+      ? html`<${Datasets} datasets=${producersFirst(items)} query=${query} />`
+      : html`<${EmptyState} />`;
   return html`
     <${Heading} title="Lineage">
       <${TenantFilter} value=${query.tenant} />

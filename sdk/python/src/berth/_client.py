@@ -283,7 +283,9 @@ class AsyncClient:
     async def watch_runs(self, job: str | None = None) -> AsyncGenerator[Run, None]:
         """Yields the active runs of a job or of the tenant, and then each run whose `status` changes.
 
-        Never ends. If the servers no longer have the changes that it missed, it repeats the finished runs.
+        Never ends. If the servers no longer have the changes that it missed, it logs a warning. It still
+        yields the end of each run that it has yielded, possibly twice, but omits runs that began and ended
+        in the gap.
         """
         tenant, name = await self._split_name(job or "")
         async with aclosing(_runs.watch_all(self._pool.reconnecting(), tenant, name)) as runs:
@@ -677,9 +679,9 @@ class AsyncClient:
     ) -> Reply:
         """Calls any method of `berth.v1.stubs`, with failover. Adds an idempotency key if there is none.
 
-        An unset tenant has the API's default, not the client's. The few writes whose requests have no
-        `idempotency_key`, such as `Keys.RotateAuthority`, are retried like reads. They may be applied twice,
-        or despite `Unavailable`.
+        An unset tenant has the API's default, not the client's. `Keys.RotateAuthority`,
+        `Keys.RotateSecretsKey` and `Events.EmitSigned` take no key, so they are sent once, and
+        raise `OutcomeUnknown` if the response is lost.
         """
         own_key: bytes | None = getattr(request, "idempotency_key", None)
         if own_key is None:
@@ -687,9 +689,18 @@ class AsyncClient:
                 raise Invalid(f"{method.name} takes no idempotency key")
             return await self._pool.call(method, request)
 
+        if own_key and idempotency_key:
+            raise Invalid("the request already has an idempotency key; omit the argument `idempotency_key`")
+
         if own_key:
-            with _writing(own_key.hex()):
-                return await self._pool.call(method, request, own_key.hex())
+            try:
+                with _writing():
+                    return await self._pool.call(method, request, own_key.hex())
+            except (OutcomeUnknown, Unavailable) as error:
+                # The argument `idempotency_key` is hashed, so no value of it reproduces this key.
+                message = "the request may have been applied; send the same request again, with the same key"
+                cause = error if isinstance(error, Unavailable) else None
+                raise OutcomeUnknown(message) from cause
 
         with _writing(idempotency_key):
             return await self._write(method, request, idempotency_key)

@@ -77,7 +77,10 @@ class Unavailable(Error):
 
 
 class OutcomeUnknown(Error):
-    """The request may have been applied. To retry it safely, pass this error's `idempotency_key`."""
+    """The request may have been applied. To retry it safely, pass this error's `idempotency_key`.
+
+    After `call`, that key may be empty. The message then says how to proceed.
+    """
 
     def __init__(self, message: str, idempotency_key: str = "", run: str | None = None) -> None:
         super().__init__(message, "E904")

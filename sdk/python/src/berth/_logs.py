@@ -10,7 +10,7 @@ from typing import Literal
 
 from . import _runs
 from ._errors import LogsUnavailable, NotFound
-from ._pool import Pool
+from ._pool import PAGE_SIZE, Pool
 from .v1 import logs_pb2 as wire
 from .v1 import stubs
 from .v1.runs_pb2 import TASK_STATE_ENDED
@@ -106,7 +106,7 @@ class LogReader:
             if run.ended or not self._follow:
                 return
             # Poll less often for large runs and for runs in which nothing starts.
-            await asyncio.sleep(delay_s * (1 + run.view.tasks // _runs.PAGE_SIZE))
+            await asyncio.sleep(delay_s * (1 + run.view.tasks // PAGE_SIZE))
             delay_s = min(1.1 * delay_s, _POLL_INTERVAL_MAX_S)
 
     async def _read_attempt(self, attempt: LogLine) -> None:
@@ -141,6 +141,8 @@ class LogReader:
             try:
                 async with aclosing(self._pool.stream(stubs.Logs.Read, request)) as chunks:
                     async for chunk in chunks:
+                        # The log exists, so a later failure is worth retrying even without `follow`.
+                        is_final = False
                         request.offset = chunk.offset + len(chunk.data) + chunk.gap_bytes
                         if chunk.gap_bytes == _UNKNOWN_GAP:
                             yield b"", "an unknown amount of output may be missing here"
@@ -158,7 +160,7 @@ class LogReader:
                 # Nodes need time to find a new leader. A failure after a long read counts as a new outage.
                 failures = 1 if monotonic() - started > self._pool.timeout_s else failures + 1
                 if failures * _POLL_INTERVAL_S > self._pool.timeout_s:
-                    failures, is_final = 0, not await self._is_running(source)
+                    failures, is_final = 0, not (self._follow and await self._is_running(source))
                 await asyncio.sleep(_POLL_INTERVAL_S)
 
     async def _is_running(self, source: LogLine) -> bool:

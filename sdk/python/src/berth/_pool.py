@@ -4,8 +4,9 @@ import asyncio
 import copy
 import logging
 import random
+import ssl
 from collections.abc import AsyncGenerator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from time import monotonic
 from typing import Any
@@ -21,9 +22,18 @@ from ._method import Method, Reply, Request, StreamingMethod, UnaryMethod
 from ._retry import RetryState, TransportError, resume_delay_s
 from ._server import Server
 from ._tls import Token
+from .v1 import stubs
+from .v1.tokens_pb2 import WhoAmIRequest
 
 _log = logging.getLogger("berth")
 
+PAGE_SIZE = 1000
+_SENT_ONCE = (
+    stubs.Keys.RotateAuthority,
+    stubs.Keys.RotateSecretsKey,
+    stubs.Events.EmitSigned,
+)
+"""These writes take no idempotency key, and repeating them is not safe."""
 _CONNECT_TIMEOUT_S = 2.0
 _RESPONSE_TIMEOUT_S = 5.0
 _RECONNECT_DELAY_S = 1.0
@@ -36,12 +46,12 @@ class _StreamIdle(Exception):
 
 
 @dataclass
-class _Contact:
+class _ConnectionState:
     """What a pool and its copies know about the cluster."""
 
     preferred: str
     has_answered: bool = False
-    is_lost: bool = False
+    outage_reported: bool = False
 
 
 class Pool:
@@ -52,7 +62,7 @@ class Pool:
         servers = [Server(address, self._token) for address in config.servers]
         self._servers = {server.address: server for server in servers}
         self._configured = list(self._servers)
-        self._contact = _Contact(servers[0].address)
+        self._state = _ConnectionState(servers[0].address)
         # A hung server must not use up the whole timeout.
         self._attempt_timeout_s = min(_RESPONSE_TIMEOUT_S, timeout_s / min(len(servers), 3))
         self._reconnects = False
@@ -78,6 +88,7 @@ class Pool:
 
     async def pages(self, method: UnaryMethod[Any, Reply], request: Any) -> AsyncGenerator[Reply, None]:
         """Yields all pages of a list."""
+        request.page_size = PAGE_SIZE
         while True:
             page: Any = await self.call(method, request)
             yield page
@@ -104,13 +115,15 @@ class Pool:
     async def _request(
         self, method: Method[Request, Reply], request: Request, key: str | None, *, resumable: bool
     ) -> AsyncGenerator[Reply, None]:
-        address, retry = self._contact.preferred, RetryState(self._configured, key)
+        send_once = method in _SENT_ONCE
+        attempt_timeout_s = self.timeout_s if send_once else self._attempt_timeout_s
+        address, retry = self._state.preferred, RetryState(self._configured, key, send_once=send_once)
         # A stream's deadline is reset after each message.
         deadline = monotonic() + self.timeout_s
         can_repeat = True
 
         while True:
-            limit_s = min(self._attempt_timeout_s, deadline - monotonic())
+            limit_s = min(attempt_timeout_s, deadline - monotonic())
             try:
                 async with aclosing(self._attempt(address, method, request, limit_s, resumable)) as replies:
                     async for message in replies:
@@ -124,7 +137,7 @@ class Pool:
                 deadline = monotonic() + self.timeout_s
             except (TransportError, GRPCError) as failure:
                 if isinstance(failure, GRPCError) and failure.details is not None:
-                    self._contact.has_answered = True
+                    self._state.has_answered = True
 
                 if self._reconnects and (delay_s := resume_delay_s(failure)):
                     await asyncio.sleep(delay_s)
@@ -136,7 +149,11 @@ class Pool:
                 try:
                     next_attempt = retry.on_failure(address, failure, remaining_s)
                 except Unavailable as outage:
-                    if key or not (self._reconnects and self._contact.has_answered):
+                    if (
+                        key
+                        or retry.failed_permanently()
+                        or not (self._reconnects and self._state.has_answered)
+                    ):
                         raise
                     await self._pause_for(outage)
                     # Hung servers at the start of the list must not use up every deadline.
@@ -148,8 +165,8 @@ class Pool:
                     await asyncio.sleep(next_attempt.delay_s)
 
     async def _pause_for(self, outage: Unavailable) -> None:
-        if not self._contact.is_lost:
-            self._contact.is_lost = True
+        if not self._state.outage_reported:
+            self._state.outage_reported = True
             _log.warning("lost contact with the cluster; still waiting: %s", outage)
         await asyncio.sleep(min(_RECONNECT_DELAY_S, self.timeout_s))
 
@@ -176,11 +193,11 @@ class Pool:
                     await call.send_message(request, end=True)
                     await call.recv_initial_metadata()
                     messages = [] if streaming else [message async for message in call]
-                self._contact.preferred = address
-                self._contact.has_answered, self._contact.is_lost = True, False
+                self._state.preferred = address
+                self._state.has_answered, self._state.outage_reported = True, False
                 if call.initial_metadata and _EPOCH_HEADER in call.initial_metadata:
                     self._headers[_EPOCH_HEADER] = str(call.initial_metadata[_EPOCH_HEADER])
-                while streaming and (message := await self._next(call, resumable)):
+                while streaming and (message := await self._next(address, call, resumable)):
                     yield message
             for message in messages:
                 yield message
@@ -191,18 +208,34 @@ class Pool:
             raise TransportError("request timed out", sent=sent) from None
         except ConnectionRefusedError:
             raise TransportError("connection refused", sent=sent) from None
-        except (OSError, StreamTerminatedError, H2Error, ConfigError) as error:
+        except (ssl.SSLCertVerificationError, ConfigError) as error:
+            raise TransportError(str(error), sent=sent, permanent=True) from None
+        except (OSError, StreamTerminatedError, H2Error) as error:
             raise TransportError(str(error) or "connection lost", sent=sent) from None
 
-    async def _next(self, call: Stream[Request, Reply], resumable: bool) -> Reply | None:
-        if not resumable:
-            return await call.recv_message()
-
+    async def _next(self, address: str, call: Stream[Request, Reply], resumable: bool) -> Reply | None:
+        idle_s = min(_RESPONSE_TIMEOUT_S, self.timeout_s / 3)
+        message = asyncio.create_task(call.recv_message())
         try:
-            async with asyncio.timeout(min(_RESPONSE_TIMEOUT_S, self.timeout_s / 3)):
-                return await call.recv_message()
-        except TimeoutError:
-            raise _StreamIdle from None
+            while True:
+                await asyncio.wait([message], timeout=idle_s)
+                if message.done():
+                    return message.result()
+                if resumable:
+                    raise _StreamIdle
+                await self._probe(address)
+        finally:
+            message.cancel()
+            await asyncio.gather(message, return_exceptions=True)
+
+    async def _probe(self, address: str) -> None:
+        """Raises `TransportError` unless the server responds, if only with an error."""
+        # grpclib's HTTP/2 keepalive is private, and closes TLS gracefully, which a hung server delays.
+        with suppress(GRPCError):
+            async for _ in self._attempt(
+                address, stubs.Tokens.WhoAmI, WhoAmIRequest(), self.timeout_s, False
+            ):
+                pass
 
     def _server(self, address: str) -> Server:
         """Returns a configured server, or a leader that one of them redirected to."""

@@ -1,15 +1,18 @@
 """Reads runs and their tasks."""
 
 import asyncio
+import logging
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
 
+from ._errors import NotFound
 from ._pool import Pool
 from ._views import Run, Status
 from .v1 import runs_pb2 as wire
 from .v1 import stubs
 
-PAGE_SIZE = 1000
+_log = logging.getLogger("berth")
+
 _POLL_INTERVAL_S = 5.0
 """A partitioned server sends nothing on a watch, so the client also polls."""
 _LAG_S = 0.05
@@ -22,7 +25,7 @@ async def get(pool: Pool, run: str) -> Run:
 async def tasks(
     pool: Pool, run: str, task: str | None, *, with_outputs: bool
 ) -> AsyncIterator[wire.TaskView]:
-    request = wire.ListTasksRequest(run=run, task=task, with_outputs=with_outputs, page_size=PAGE_SIZE)
+    request = wire.ListTasksRequest(run=run, task=task, with_outputs=with_outputs)
     async for page in pool.pages(stubs.Runs.ListTasks, request):
         for view in page.tasks:
             yield view
@@ -64,6 +67,19 @@ async def watch_all(pool: Pool, tenant: str, job: str) -> AsyncGenerator[Run, No
     """Yields the active runs, and then each run whose status has changed."""
     request = wire.WatchRunsRequest(tenant=tenant, job=job)
     active: dict[str, Status] = {}
+    # The position of each run's latest snapshot. A reconnect restarts the snapshots at a new position.
+    snapshot_positions: dict[str, object] = {}
+    in_snapshots = True
+
+    async def refresh(run_ids: list[str]) -> list[Run]:
+        found = []
+        for run_id in run_ids:
+            try:
+                found.append(await get(pool, run_id))
+            except NotFound:
+                _log.warning("run %s was deleted before the watch saw its result", run_id)
+                del active[run_id]
+        return found
 
     async with aclosing(pool.stream(stubs.Runs.Watch, request)) as changes:
         async for change in changes:
@@ -72,22 +88,30 @@ async def watch_all(pool: Pool, tenant: str, job: str) -> AsyncGenerator[Run, No
             elif change.HasField("event"):
                 request.after.CopyFrom(change.event.id)
 
-            if change.HasField("snapshot"):
-                run = Run.from_view(change.snapshot.run)
-                # Snapshots also follow a gap, in which any of the runs may have finished.
-                reports_end = request.HasField("after") or run.id in active
+            runs: list[Run] = []
+            if change.HasField("gap"):
+                _log.warning("the watch missed some changes; it omits runs that began and ended meanwhile")
+                in_snapshots = True
+            elif change.HasField("snapshot"):
+                snapshot_positions[change.snapshot.run.id] = change.snapshot.as_of
+                runs = [Run.from_view(change.snapshot.run)]
+            elif change.HasField("mark") and in_snapshots:
+                # Only active runs have snapshots, so the others have finished.
+                absent = [run_id for run_id in active if snapshot_positions.get(run_id) != change.mark.as_of]
+                runs = await refresh(absent)
+                snapshot_positions.clear()
+                in_snapshots = False
             elif change.event.HasField("run_view"):
-                run = Run.from_view(change.event.run_view)
-                reports_end = change.event.kind == wire.RunEvent.KIND_RUN_ENDED
+                runs = [Run.from_view(change.event.run_view)]
             elif active.get(change.event.run) == "waiting":
-                run = await get(pool, change.event.run)
-                reports_end = False
-            else:
-                continue
+                runs = await refresh([change.event.run])
 
-            if run.ended and reports_end:
-                active.pop(run.id, None)
-                yield run
-            elif not run.ended and active.get(run.id) != run.status:
-                active[run.id] = run.status
-                yield run
+            # In all other cases, the event for the run's end is still to come.
+            reports_end = change.HasField("mark") or change.event.kind == wire.RunEvent.KIND_RUN_ENDED
+            for run in runs:
+                if run.ended and reports_end:
+                    active.pop(run.id, None)
+                    yield run
+                elif not run.ended and active.get(run.id) != run.status:
+                    active[run.id] = run.status
+                    yield run

@@ -46,7 +46,7 @@ async def pinned_context(ca_fingerprint: str, host: str, port: int) -> ssl.SSLCo
             context = _context()
             context.load_verify_locations(cadata=certificate)
             return context
-    raise ConnectionError("the server does not belong to the token's cluster")
+    raise ConfigError("the server does not belong to the token's cluster")
 
 
 def _context() -> ssl.SSLContext:

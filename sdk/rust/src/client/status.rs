@@ -18,6 +18,10 @@ const REFUSED: &str = "connection refused";
 const NO_SOCKET: &str = "socket not found";
 const NO_HOST: &str = "unknown host";
 
+/// Failure reasons that waiting does not resolve.
+const WRONG_CA: &str = "the server's certificate was not issued by the token's cluster CA";
+const UNKNOWN_METHOD: &str = "unknown method; check that this is a Berth server of a compatible version";
+
 /// The action to take after a failed attempt.
 #[derive(Debug)]
 pub(crate) enum Verdict {
@@ -34,8 +38,12 @@ impl Verdict {
     /// Returns the verdict for a request that did not reach a handler or whose response was lost. `reason`
     /// describes what happened.
     pub(crate) fn no_response(reason: String, maybe_applied: bool) -> Verdict {
-        let refused = [REFUSED, NO_SOCKET, NO_HOST].contains(&reason.as_str());
-        Verdict::Failover(Failover { reason, leader: None, no_leader: false, maybe_applied, refused })
+        let cause = match reason.as_str() {
+            REFUSED | NO_SOCKET | NO_HOST => Cause::NotListening,
+            WRONG_CA | UNKNOWN_METHOD => Cause::Incompatible,
+            _ => Cause::Other,
+        };
+        Verdict::Failover(Failover { reason, leader: None, no_leader: false, maybe_applied, cause })
     }
 }
 
@@ -50,8 +58,16 @@ pub(crate) struct Failover {
     pub(crate) no_leader: bool,
     /// The request may have been applied.
     pub(crate) maybe_applied: bool,
+    pub(crate) cause: Cause,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cause {
     /// Nothing is listening at the address.
-    pub(crate) refused: bool,
+    NotListening,
+    /// The server belongs to another cluster or lacks the method.
+    Incompatible,
+    Other,
 }
 
 pub(crate) fn classify(status: &Status) -> Verdict {
@@ -78,7 +94,7 @@ fn classify_detail(status: &Status, detail: ErrorDetail) -> Verdict {
     let not_found = |what, rejection| Error::NotFound { what, rejection };
     let leader = (!detail.leader_address.is_empty()).then_some(detail.leader_address);
     let failover = |reason, no_leader, maybe_applied| {
-        Verdict::Failover(Failover { reason, leader, no_leader, maybe_applied, refused: false })
+        Verdict::Failover(Failover { reason, leader, no_leader, maybe_applied, cause: Cause::Other })
     };
     Verdict::Rejected(Box::new(match error {
         ErrorCode::NotLeader | ErrorCode::NoLeader | ErrorCode::StaleTerm => {
@@ -147,12 +163,7 @@ fn classify_bare(status: &Status) -> Verdict {
         Code::PermissionDenied | Code::Unauthenticated => Error::Denied(rejection()),
         Code::AlreadyExists | Code::FailedPrecondition => Error::Conflict(rejection()),
         Code::ResourceExhausted => return Verdict::RetryLater { message, after: RETRY_AFTER },
-        Code::Unimplemented => {
-            return Verdict::no_response(
-                "unknown method; check that this is a Berth server of a compatible version".to_owned(),
-                false,
-            );
-        }
+        Code::Unimplemented => return Verdict::no_response(UNKNOWN_METHOD.to_owned(), false),
         Code::Unavailable => return Verdict::no_response(format!("unavailable: {message}"), true),
         Code::DeadlineExceeded | Code::Cancelled | Code::Aborted | Code::Unknown | Code::Ok => {
             return Verdict::no_response(format!("connection closed before the response: {message}"), true);
@@ -187,7 +198,7 @@ fn describe_transport_error(status: &Status) -> Option<(String, bool)> {
             if all.contains("dns error") || all.contains("lookup address") {
                 (NO_HOST.to_owned(), false)
             } else if all.contains("UnknownIssuer") {
-                ("the server's certificate was not issued by the token's cluster CA".to_owned(), false)
+                (WRONG_CA.to_owned(), false)
             } else if all.contains("deadline has elapsed") {
                 ("connection timed out".to_owned(), false)
             } else if all.contains("frame with invalid size")

@@ -1,5 +1,7 @@
 //! Data lineage.
 
+use std::collections::BTreeMap;
+
 use berth_api::v1::lineage_client::LineageClient;
 use berth_api::v1::{self, DatasetView, TraceReply};
 
@@ -22,7 +24,7 @@ impl Client {
             let reply = client.read(call!(LineageClient::list_datasets, request)).await?;
             Ok((reply.datasets, reply.next_page_token))
         });
-        pages.collect().await
+        pages.collect().await.map(producers_first)
     }
 
     /// Traces the upstream and downstream lineage of `subject`, which is a URI, a run ID or a job in
@@ -51,5 +53,52 @@ impl Client {
         let key = IdempotencyKey::random();
         let request = v1::AcceptRequest { tenant, job, window, idempotency_key: key.wire() };
         self.write(key, call!(LineageClient::accept, request)).await.map(drop)
+    }
+}
+
+/// Sorts datasets topologically, by depth-first search.
+fn producers_first(datasets: Vec<DatasetView>) -> Vec<DatasetView> {
+    enum Visit {
+        Enter(String),
+        Leave(Box<DatasetView>),
+    }
+
+    let name = |dataset: &DatasetView| format!("{}/{}", dataset.tenant, dataset.job);
+    let mut stack: Vec<Visit> = datasets.iter().rev().map(name).map(Visit::Enter).collect();
+    let mut unvisited: BTreeMap<_, _> =
+        datasets.into_iter().map(|dataset| (name(&dataset), dataset)).collect();
+
+    let mut sorted = Vec::new();
+    while let Some(visit) = stack.pop() {
+        match visit {
+            Visit::Enter(name) => {
+                let Some(dataset) = unvisited.remove(&name) else { continue };
+                let inputs = dataset.inputs.clone();
+                stack.push(Visit::Leave(Box::new(dataset)));
+                stack.extend(inputs.into_iter().flat_map(|input| input.producers).map(Visit::Enter));
+            }
+            Visit::Leave(dataset) => sorted.push(*dataset),
+        }
+    }
+    sorted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn producers_precede_their_consumers() {
+        let dataset = |job: &str, producer: &str| DatasetView {
+            tenant: "t".into(),
+            job: job.into(),
+            inputs: vec![v1::InputView { uri: String::new(), producers: vec![producer.into()] }],
+            ..DatasetView::default()
+        };
+
+        let sorted =
+            producers_first(vec![dataset("a", "t/c"), dataset("b", "t/b"), dataset("c", "hidden/a")]);
+        let jobs: Vec<&str> = sorted.iter().map(|dataset| dataset.job.as_str()).collect();
+        assert_eq!(jobs, ["c", "a", "b"]);
     }
 }

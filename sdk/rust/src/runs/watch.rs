@@ -171,11 +171,13 @@ impl Watcher {
 #[derive(Default)]
 pub(crate) struct Outage {
     since: Option<(Instant, Backoff)>,
+    last_retry: Option<Instant>,
+    is_reported: bool,
 }
 
 impl Outage {
     /// Handles a broken stream from `endpoint`. Backs off, or returns an error if the outage has exceeded the
-    /// deadline of a client that is not reconnecting.
+    /// deadline of a client that is not reconnecting. A reconnecting client reports it once instead.
     pub(crate) async fn on_stream_error(
         &mut self,
         client: &Client,
@@ -195,12 +197,26 @@ impl Outage {
             }
         }
         tracing::debug!(endpoint = endpoint.name(), reason, "resuming the stream on another server");
-        let (since, backoff) = self.since.get_or_insert_with(|| (Instant::now(), Backoff::new()));
-        if !client.is_reconnecting() && since.elapsed() > client.config().deadline {
-            let tried = vec![ServerFailure { endpoint: endpoint.name().to_owned(), reason }];
-            return Err(Error::Unreachable { tried });
+
+        // If the last retry lasted this long, the stream was only idle, or the request has reported the outage.
+        let deadline = client.config().deadline;
+        if client.is_reconnecting() && self.last_retry.is_some_and(|retry| retry.elapsed() > deadline) {
+            *self = Outage::default();
         }
+
+        let (since, backoff) = self.since.get_or_insert_with(|| (Instant::now(), Backoff::new()));
+        if since.elapsed() > deadline && !self.is_reported {
+            let tried = vec![ServerFailure { endpoint: endpoint.name().to_owned(), reason }];
+            let error = Error::Unreachable { tried };
+            if !client.is_reconnecting() {
+                return Err(error);
+            }
+            client.endpoints().report_outage(client.endpoints().responses(), &error);
+            self.is_reported = true;
+        }
+
         tokio::time::sleep(backoff.next_delay(IdempotencyKey::random().bytes()[0])).await;
+        self.last_retry = Some(Instant::now());
         Ok(())
     }
 }

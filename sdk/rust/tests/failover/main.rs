@@ -321,6 +321,36 @@ async fn log_read_outlasts_an_outage_and_then_waits_for_the_agent() {
 }
 
 #[tokio::test]
+async fn wait_fails_if_every_server_lacks_the_method() {
+    let server = ScriptedServer::start([Step::Submitted]).await;
+    let client = Client::connect(Config::new([server.address()]).deadline(Duration::from_secs(1))).unwrap();
+    client.submit(Submit::job("acme", "nightly").start()).await.unwrap();
+
+    // The scripted server has no `Nodes` service.
+    let client = client.reconnecting();
+    let result = tokio::time::timeout(Duration::from_secs(30), client.node("n1")).await.unwrap();
+    assert!(matches!(result, Err(Error::Unreachable { .. })), "{result:?}");
+}
+
+#[tokio::test]
+async fn stream_that_always_breaks_is_reported_as_an_outage() {
+    static REPORTED: tokio::sync::Notify = tokio::sync::Notify::const_new();
+    fn report(_: &Error) {
+        REPORTED.notify_one();
+    }
+
+    let server = ScriptedServer::start(vec![Step::Watch(Vec::new()); 10_000]).await;
+    let config = Config::new([server.address()]).deadline(Duration::from_secs(1));
+    let client = Client::connect(Config { on_outage: Some(report), ..config }).unwrap();
+
+    let mut watch = client.watch(WatchFilter::default());
+    tokio::select! {
+        next = tokio::time::timeout(Duration::from_secs(30), watch.next()) => panic!("{next:?}"),
+        () = REPORTED.notified() => {}
+    }
+}
+
+#[tokio::test]
 async fn wait_fails_if_no_server_has_ever_responded() {
     let config = Config::new([unused_address().await]).deadline(Duration::from_millis(300));
     let error = Client::connect(config).unwrap().wait("therun").await.unwrap_err();

@@ -390,7 +390,7 @@ mod tests {
             let received = tenant::all_from_proto(vec![sent], Some(berth_client::FieldMask { paths }));
             let (update, mask) = received.unwrap().remove(0);
 
-            assert_eq!(update.merged(stored(), &mask), settings().change(stored()).unwrap());
+            assert_eq!(stored().with_update(&update, &mask), settings().change(stored()).unwrap());
         }
     }
 

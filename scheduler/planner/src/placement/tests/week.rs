@@ -51,9 +51,9 @@ fn guarantees_are_met_within_grace_and_waits_are_explained() {
         }
         leader.cluster.sleep(Millis::from_secs(HOUR_S - GRACE_S));
     }
-    let (sums, _) = metering::sums(leader.state(), 8, leader.cluster.now);
-    let sums = names.map(|name| &sums[&leader.state().tenant_named(name).unwrap()]);
-    assert_eq!(sums.map(|sum| sum.longest_owed_s), [0, GRACE_S, GRACE_S, GRACE_S]);
+    let usage = metering::RecentUsage::new(leader.state(), 8, leader.cluster.now);
+    let sums = names.map(|name| usage.total(leader.state().tenant_named(name).unwrap()));
+    assert_eq!(sums.each_ref().map(|sum| sum.longest_owed_s), [0, GRACE_S, GRACE_S, GRACE_S]);
     assert!(sums[0].preempted > 0 && sums[2].preempted + sums[3].preempted == 0);
     let used: u128 = sums.iter().map(|sum| sum.used[&leader.state().index().resources()["cpu"]]).sum();
     assert!(

@@ -7,7 +7,7 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{
     AttemptReport, AttemptUpdate, Command, Delivery, DeliveryResult, DrainRequest, Fire, FireDecision,
     IdentityChange, MarkTask, NodeReport, PauseRequest, Placement, Registration, RetentionUpdate, RetryRun,
-    TenantSpec,
+    TenantInTree, TenantSpec, UpdateMask,
 };
 use berth_types::fixtures::{image_report, test_job, test_node, test_task};
 use berth_types::id::{
@@ -27,10 +27,12 @@ use crate::runs::tests::job_control::deploy;
 use crate::store::Limits;
 use crate::testing::{Cluster, every, submit};
 
+const TENANT_MASKS: [&[&str]; 5] = [&["*"], &["limit", "notify"], &["limit.cpu"], &["limit.gpu"], &[]];
+
 #[derive(Debug, Clone)]
 pub(crate) enum Step {
     Pass(u64),
-    Tenant { name: u8, cpu: Option<u64> },
+    Tenant { name: u8, limit: Option<u64>, mask: usize },
     Submit { tenant: u8, job: u8, shape: u8, start: bool, key: u8 },
     Stop { tenant: u8, job: u8 },
     Pause { tenant: u8, job: u8, pause: Option<Option<u64>> },
@@ -64,7 +66,8 @@ pub(crate) enum Step {
 pub(crate) fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         2 => (1u64..100_000).prop_map(Step::Pass),
-        1 => (0u8..3, prop::option::of(500u64..5000)).prop_map(|(name, cpu)| Step::Tenant { name, cpu }),
+        1 => (0u8..3, prop::option::of(500u64..5000), 0..TENANT_MASKS.len())
+            .prop_map(|(name, limit, mask)| Step::Tenant { name, limit, mask }),
         4 => (0u8..4, 0u8..4, any::<u8>(), any::<bool>(), any::<u8>())
             .prop_map(|(tenant, job, shape, start, key)| Step::Submit { tenant, job, shape, start, key }),
         1 => (0u8..4, 0u8..4).prop_map(|(tenant, job)| Step::Stop { tenant, job }),
@@ -186,6 +189,18 @@ fn add_control_flow(tasks: &mut [TaskSpec], shape: u8) {
     }
 }
 
+fn update_tenant(name: u8, limit: Option<u64>, paths: &[&str]) -> Command {
+    let is_gpu = paths.contains(&"limit.gpu");
+    let resource = if is_gpu { "gpu" } else { "cpu" };
+
+    let mut tenant = TenantInTree::new(&format!("t{name}"));
+    tenant.spec.limit.extend(limit.map(|limit| (resource.to_owned(), limit)));
+    tenant.spec.notify = vec![Notify::always("ops")];
+
+    // A limit on a resource that no node has needs `force`.
+    Command::ApplyTenants { tenants: vec![(tenant, UpdateMask::of(paths))], force: is_gpu }
+}
+
 pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
     let node_name = |node: &u8| format!("n{node}");
     let command = match step {
@@ -193,12 +208,7 @@ pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
             cluster.sleep(Millis(*duration));
             return None;
         }
-        Step::Tenant { name, cpu } => Command::apply_tenant(TenantSpec {
-            name: format!("t{name}"),
-            weight: 1,
-            limit: cpu.map(|cpu| ("cpu".to_owned(), cpu)).into_iter().collect(),
-            notify: vec![Notify::always("ops")],
-        }),
+        Step::Tenant { name, limit, mask } => update_tenant(*name, *limit, TENANT_MASKS[*mask]),
         Step::Submit { tenant, job, shape, start, key } => {
             let has_source = !*start && key % 4 == 3;
             let key = RequestId(u128::from(*key));

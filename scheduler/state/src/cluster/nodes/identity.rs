@@ -19,8 +19,6 @@ use crate::store::Change;
 
 /// The number of records that a full table of identities loses at once, so that few joins have to scan it.
 const EVICTED_AT_ONCE: usize = 5_000;
-/// Maximum encoded size of a binding. It is part of the node's certificate, and thus of every handshake.
-const BINDING_BYTES_MAX: usize = 8 * 1024;
 
 pub(crate) fn change_identity(
     cx: &mut Change<'_>,
@@ -110,8 +108,11 @@ pub(in crate::cluster) fn check_binding(
     binding: Option<&NodeBinding>,
 ) -> Result<(), Rejection> {
     let Some(binding) = binding else { return Ok(()) };
-    if stored::encoded_len(binding) > BINDING_BYTES_MAX {
-        return Err(Rejection::Invalid(format!("binding: must have at most {BINDING_BYTES_MAX} bytes")));
+    if stored::encoded_len(binding) > NodeBinding::BYTES_MAX {
+        return Err(Rejection::Invalid(format!(
+            "binding: must have at most {} bytes",
+            NodeBinding::BYTES_MAX
+        )));
     }
 
     binding.tenants.iter().try_for_each(|tenant| cx.state.resolve_tenant(tenant).map(drop))

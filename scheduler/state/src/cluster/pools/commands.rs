@@ -40,7 +40,7 @@ pub(crate) fn apply_pool(
         return Err(Rejection::Full { what: "pools per cluster".into(), limit: POOLS_MAX as u64 });
     }
 
-    let spec = update.merged(before, mask);
+    let spec = before.cloned().unwrap_or_else(|| PoolSpec::new(&update.name)).with_update(update, mask);
     let has_max = mask.covers("scaling.max") || before.is_some_and(|pool| pool.scaling.is_some());
     match &spec.scaling {
         Some(scaling) => check_scaling(scaling, has_max)?,

@@ -1,7 +1,7 @@
 //! Validation of tenant changes. Each function is named after the rule it enforces.
 
+use berth_types::command::TenantInTree;
 use berth_types::command::reply::Rejection;
-use berth_types::command::{TenantInTree, UpdateMask};
 use berth_types::id::{ResourceHandle, TenantHandle};
 use berth_types::resources;
 use berth_types::resources::{CPU, MEMORY, RESOURCES_MAX};
@@ -12,12 +12,12 @@ use crate::cluster::quota::Quota;
 /// Maximum depth of the tenant tree.
 const DEPTH_MAX: usize = 8;
 
-/// Keeps updates that each add a resource from growing a tenant without bound. `at` is its position in the request.
-pub(super) fn resources_are_few(at: usize, tenant: &TenantInTree) -> Result<(), Rejection> {
+/// Keeps updates that each add a resource from growing a tenant without bound. `index` is its position in the request.
+pub(super) fn resource_count_is_within_limit(index: usize, tenant: &TenantInTree) -> Result<(), Rejection> {
     for (field, amounts) in tenant.amounts() {
         if amounts.len() > RESOURCES_MAX {
             return Err(Rejection::Invalid(format!(
-                "tenants[{at}].{field}: must have at most {RESOURCES_MAX} resources"
+                "tenants[{index}].{field}: must have at most {RESOURCES_MAX} resources"
             )));
         }
     }
@@ -25,19 +25,14 @@ pub(super) fn resources_are_few(at: usize, tenant: &TenantInTree) -> Result<(), 
 }
 
 /// Rejects resource names that no node or job has used, because they are usually typos.
+/// A name that the tenant already has is not checked again.
 pub(super) fn resources_are_known(
     state: &State,
-    at: usize,
+    index: usize,
     tenant: &TenantInTree,
-    mask: &UpdateMask,
 ) -> Result<(), Rejection> {
     let before = state.tenant_in_tree(&tenant.spec.name);
     for ((field, amounts), (_, earlier)) in tenant.amounts().into_iter().zip(before.amounts()) {
-        // A partial update may limit a resource before the first node that has it joins.
-        if field == "limit" && !mask.is_all() {
-            continue;
-        }
-
         let is_known = |name: &str| {
             [CPU, MEMORY].contains(&name)
                 || earlier.contains_key(name)
@@ -45,7 +40,7 @@ pub(super) fn resources_are_known(
         };
         if let Some(name) = amounts.keys().find(|name| !is_known(name)) {
             return Err(Rejection::Invalid(format!(
-                "tenants[{at}].{field}.{name}: no node has this resource; pass `--force` if \
+                "tenants[{index}].{field}.{name}: no node has this resource; pass `--force` if \
                  such nodes will join later"
             )));
         }

@@ -47,16 +47,34 @@ fn limits_compose_and_a_retry_does_not_undo_a_later_update() {
     assert_eq!((limit["cpu"], limit.get("memory")), (3, None));
 }
 
-#[test]
-fn a_partial_update_can_limit_a_bounded_number_of_unknown_resources() {
-    let mut cluster = Cluster::new();
-    reject(&mut cluster, update_limit("gpu", 1, "*"), "no node has this resource");
+fn force_limit(resource: &str, path: &str) -> Command {
+    let mut tenant = TenantInTree::new("acme");
+    tenant.spec.limit.insert(resource.to_owned(), 1);
+    Command::ApplyTenants { tenants: vec![(tenant, UpdateMask::of(&[path]))], force: true }
+}
 
-    for number in 0..RESOURCES_MAX {
-        accept(&mut cluster, update_limit(&format!("r{number}"), 1, &format!("limit.r{number}")));
+#[test]
+fn only_a_new_limit_on_an_unknown_resource_needs_force() {
+    let mut cluster = Cluster::new();
+    for path in ["*", "limit", "limit.memroy"] {
+        reject(&mut cluster, update_limit("memroy", 1, path), "no node has this resource");
     }
-    reject(&mut cluster, update_limit("gpu", 1, "limit.gpu"), "tenants[0].limit: must have at most");
-    accept(&mut cluster, update_limit("gpu", 1, "limit"));
+    accept(&mut cluster, update_limit("memroy", 1, "weight"));
+
+    accept(&mut cluster, force_limit("gpu", "limit.gpu"));
+    for resource in ["cpu", "memory", "gpu"] {
+        accept(&mut cluster, update_limit(resource, 2, &format!("limit.{resource}")));
+    }
+}
+
+#[test]
+fn updates_can_limit_a_bounded_number_of_resources() {
+    let mut cluster = Cluster::new();
+    for number in 0..RESOURCES_MAX {
+        accept(&mut cluster, force_limit(&format!("r{number}"), &format!("limit.r{number}")));
+    }
+    reject(&mut cluster, force_limit("gpu", "limit.gpu"), "tenants[0].limit: must have at most");
+    accept(&mut cluster, force_limit("gpu", "limit"));
 }
 
 #[test]

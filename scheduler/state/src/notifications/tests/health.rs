@@ -85,7 +85,12 @@ impl Jobs {
     }
 
     fn status(&self, name: &str) -> &'static str {
-        self.cluster.state.job_health(self.handle(name), || false).map_or("healthy", Health::as_str)
+        match self.cluster.state.job_health(self.handle(name), || false) {
+            None => "healthy",
+            Some(Health::Stalled(_)) => "stalled",
+            Some(Health::Blocked(_) | Health::Disjoint) => "blocked",
+            Some(Health::Ended(_)) => "ended",
+        }
     }
 
     /// Returns the job and the trigger of each notification.
