@@ -274,7 +274,7 @@ async fn serve(session: &Session, client: &Client, spec: Spec) -> Result<Exit, F
 
 async fn run_once(session: &Session, client: &Client, spec: Box<Spec>) -> Result<Exit, Failure> {
     let Started { run, warnings, .. } =
-        start(session, client, Target::File(spec), |submit| submit, None).await?;
+        Box::pin(start(session, client, Target::File(spec), |submit| submit, None)).await?;
     match run_progress::follow(client, &run, None, session.output.is_json()).await? {
         WaitOutcome::Ended(view) => {
             if !session.output.is_json() {

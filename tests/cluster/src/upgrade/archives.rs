@@ -101,7 +101,7 @@ fn keep_this_release() {
 
 /// Runs some jobs, stops the cluster and archives its data directories.
 async fn write_archive(cluster: &mut Cluster, path: &Path) -> Result<()> {
-    let runs = create_history(cluster).await?;
+    let runs = Box::pin(create_history(cluster)).await?;
     fs::write(cluster.path().join(RUNS), runs.join("\n"))?;
     let mut archive = tar::Builder::new(Vec::new());
     archive.follow_symlinks(false);

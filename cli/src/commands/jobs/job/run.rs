@@ -125,7 +125,7 @@ impl Run {
             if self.no_downstream { submit.no_downstream() } else { submit }
         };
         let Started { submitted, run, mut warnings } =
-            start(session, &client, target, configure, self.key).await?;
+            Box::pin(start(session, &client, target, configure, self.key)).await?;
         if submitted.changed && submitted.version > 1 {
             let version = submitted.version;
             session.output.info(&format!(

@@ -20,12 +20,13 @@ impl Spec {
     /// yet.
     pub(crate) async fn check(&self, client: &Client, batch: &BatchTriggers) -> Result<Validation, Error> {
         let triggers = job_spec::batch_to_proto(batch.in_tenant(&self.parsed.job.tenant));
-        let validation = client.validate_in_batch(&job_spec::to_proto(&self.parsed.job), &triggers).await?;
+        let validation =
+            Box::pin(client.validate_in_batch(&job_spec::to_proto(&self.parsed.job), &triggers)).await?;
         let missing_upstream = validation.violations.iter().any(|found| found.path.starts_with("after.jobs"));
         match without_batch_dependencies(&self.parsed.job, batch).filter(|_| missing_upstream) {
             Some(spec) => Ok(Validation {
                 changes: validation.changes,
-                ..client.validate_in_batch(&job_spec::to_proto(&spec), &triggers).await?
+                ..Box::pin(client.validate_in_batch(&job_spec::to_proto(&spec), &triggers)).await?
             }),
             None => Ok(validation),
         }
