@@ -151,7 +151,8 @@ fn fill_if_empty(field: &mut String, default: &str) {
     }
 }
 
-/// Redirects the client to the leader, unless this server is the leader.
+/// Redirects the client to the leader, unless this server is the leader. A method that calls this must be listed in
+/// `auth/leader_proxy.rs`, so that followers proxy it.
 async fn require_leader(log: &Log) -> Result<(), Status> {
     if log.is_leader() { Ok(()) } else { Err(failed(&log.not_leader().await)) }
 }

@@ -24,12 +24,15 @@ const retries = `{"methodConfig": [{"name": [{"service": "berth.v1.Jobs"}], "ret
 	"maxAttempts": 5, "initialBackoff": "0.5s", "maxBackoff": "5s", "backoffMultiplier": 2}}]}`
 
 func main() {
+	if len(os.Args) != 4 {
+		log.Fatal("usage: BERTH_TOKEN=... go run . HOST:7070 ca.pem job.yaml")
+	}
 	tls := grpc.WithTransportCredentials(must(credentials.NewClientTLSFromFile(os.Args[2], "")))
 	conn := must(grpc.NewClient(os.Args[1], tls, grpc.WithDefaultServiceConfig(retries)))
 	jobs, runs := pb.NewJobsClient(conn), pb.NewRunsClient(conn)
 	ctx := metadata.AppendToOutgoingContext(context.Background(), "authorization", "Bearer "+os.Getenv("BERTH_TOKEN"))
 
-	parsed := must(jobs.Parse(ctx, &pb.ParseRequest{Text: string(must(os.ReadFile(os.Args[3])))}))
+	parsed := must(jobs.Parse(ctx, &pb.ParseRequest{Name: os.Args[3], Text: string(must(os.ReadFile(os.Args[3])))}))
 	if parsed.Spec == nil {
 		log.Fatal(parsed.Report)
 	}

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use berth_calendar::SearchBudget;
 use berth_proto::convert::status::from_invalid;
-use berth_proto::convert::{job_spec, optional_timestamp};
+use berth_proto::convert::{Error, ErrorKind, job_spec, optional_timestamp};
 use berth_proto::v1::jobs_server::Jobs;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
@@ -19,6 +19,7 @@ use berth_types::command::reply::Reply;
 use berth_types::command::{Command, PauseRequest, Submit};
 use berth_types::id::JobHandle;
 use berth_types::job_spec::JobSpec;
+use berth_types::resources::MEMORY;
 use tonic::{Request, Response, Status};
 
 use super::authorize::{Authorized, fill_tenant};
@@ -38,6 +39,8 @@ const RUNS_MAX: usize = 100;
 const OUTCOMES_MAX: usize = 1_000;
 /// Maximum length of a user-supplied note.
 pub(super) const NOTE_BYTES_MAX: usize = 1_000;
+/// Minimum memory limit of a task. A smaller number was probably meant as megabytes.
+const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
 #[tonic::async_trait]
 impl Jobs for Api {
@@ -124,7 +127,7 @@ impl Jobs for Api {
         let spec = request.spec.ok_or_else(|| invalid("spec", "missing"))?;
         let view = admitted.read(request.stale_ok).await?;
         let as_of_index = view.applied.index;
-        let spec = match job_spec::from_client(spec) {
+        let spec = match accept_spec(spec) {
             Ok(spec) => spec,
             Err(error) => {
                 let violations = from_invalid(&error).violations;
@@ -216,7 +219,7 @@ impl Jobs for Api {
             return Err(invalid("job", "has no `for_each_tenant`, so it has no instances"));
         }
         let (instances, next_page_token) =
-            instances::list(&view.state, admitted.caller_scope(), template, &request);
+            instances::list(&view.state, admitted.caller_scope(), template, &request)?;
         Ok(Response::new(v1::ListJobInstancesReply {
             instances,
             next_page_token,
@@ -241,8 +244,11 @@ async fn submit(
     request: v1::SubmitRequest,
 ) -> Result<Response<v1::SubmitReply>, Status> {
     let key = key_or_random(&request.idempotency_key)?;
-    let spec = request.spec.map(job_spec::from_client).transpose();
+    let spec = request.spec.map(accept_spec).transpose();
     let spec = spec.map_err(|error| malformed(error.in_field("spec")))?;
+    if spec.is_none() && request.job.is_empty() {
+        return Err(invalid("spec", "must be set, unless `job` names a registered job"));
+    }
     if spec.is_none() && !request.start {
         return Err(invalid("start", "must be set if there is no spec"));
     }
@@ -252,12 +258,19 @@ async fn submit(
     if request.note.len() > NOTE_BYTES_MAX {
         return Err(invalid("note", "must be at most 1,000 bytes"));
     }
-    if request.force && !request.start {
-        return Err(invalid("force", "requires `start`"));
+
+    let run_options = [
+        ("params", !request.params.is_empty()),
+        ("as_of", !request.as_of.is_empty()),
+        ("force", request.force),
+        ("no_downstream", request.no_downstream),
+    ];
+    for (field, is_set) in run_options {
+        if is_set && !request.start {
+            return Err(invalid(field, "requires `start`"));
+        }
     }
-    if !request.as_of.is_empty() && !request.start {
-        return Err(invalid("as_of", "requires `start`"));
-    }
+
     if let Some(error) = spec.as_ref().and_then(admission::check_schedule) {
         return Err(failed(&error));
     }
@@ -308,6 +321,24 @@ async fn submit(
         }
         (_, other) => Err(unexpected(&other)),
     }
+}
+
+/// Converts and checks a client's spec. Also rejects a memory limit under which no process can start.
+pub(super) fn accept_spec(spec: v1::JobSpec) -> Result<JobSpec, Error> {
+    let spec = job_spec::from_client(spec)?;
+
+    for (index, task) in spec.tasks.iter().enumerate() {
+        let (field, bytes) = match (task.memory_max, task.resources.get(MEMORY)) {
+            (Some(limit), _) => ("memory_max", limit),
+            (None, Some(request)) => ("memory", *request),
+            (None, None) => continue,
+        };
+        if bytes < MEMORY_BYTES_MIN {
+            let message = format!("must be at least {MEMORY_BYTES_MIN} bytes (1Mi), but is {bytes} bytes");
+            return Err(Error::at(&format!("tasks[{index}].resources.{field}"), ErrorKind::Custom(message)));
+        }
+    }
+    Ok(spec)
 }
 
 /// Returns the requested pause, which is indefinite by default, or `None` to resume the job.

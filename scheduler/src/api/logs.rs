@@ -14,6 +14,8 @@ use berth_proto::v1::logs_server::Logs;
 use berth_proto::v1::{self, ErrorCode, LogStream, log_chunk, read_logs_request};
 use berth_state::State;
 use berth_types::id::{AttemptHandle, RunHandle, StepHandle};
+use berth_types::model::{Step, TaskState};
+use berth_types::reason::EndReason;
 use futures_util::StreamExt;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
@@ -21,7 +23,7 @@ use tonic::{Request, Response, Status};
 use super::runs::compacted::CompactedRun;
 use super::runs::find_steps;
 use super::runs::list::{FoundRun, find_run_by_prefix};
-use super::{Api, ReplyStream, Subsystems, error_status, parse_enum, require_leader};
+use super::{Api, ReplyStream, Subsystems, error_status, parse_enum, render, require_leader};
 use crate::auth::vault::Mask;
 use crate::auth::{Resource, Scope};
 use crate::logs::hub::{LogHub, LogReader};
@@ -183,9 +185,10 @@ pub(super) fn find_attempt(
     };
     let handle = step;
     let step = state.step(step);
-    if request.index >= step.size {
-        let message =
-            format!("task `{}` has {} indexes, starting at 0", state.task_spec(step).name, step.size);
+    if let Some(size @ 1..) = render::known_size(step, &state.task_spec(step).count)
+        && request.index >= size
+    {
+        let message = format!("task `{}` has {size} indexes, starting at 0", state.task_spec(step).name);
         return Err(super::missing_from(state, ErrorCode::UnknownTask, message));
     }
     if state.task_spec(step).control().is_some() {
@@ -194,6 +197,11 @@ pub(super) fn find_attempt(
         let message = format!("task `{name}` runs on no node, so it has no logs; see `berth run show {id}`");
         return Err(error_status(ErrorCode::UnknownTask, message));
     }
+    // A step has no tasks until it opens.
+    if request.index >= step.size {
+        return Err(not_started(state, step, request.index));
+    }
+
     let requested = (request.attempt > 0).then_some(request.attempt);
     let (attempt, number, node) =
         state.attempt_numbered(step, request.index, requested).ok_or_else(|| match requested {
@@ -202,11 +210,7 @@ pub(super) fn find_attempt(
                 ErrorCode::UnknownTask,
                 format!("the task has no attempt {number}"),
             ),
-            None => super::missing_from(
-                state,
-                ErrorCode::LogsUnavailable,
-                "the task has not started yet".to_owned(),
-            ),
+            None => not_started(state, step, request.index),
         })?;
     let node = state.tables().nodes().get(node).map(|node| node.name.clone());
     let locator = v1::LogLocator {
@@ -218,6 +222,23 @@ pub(super) fn find_attempt(
         stream: LogStream::Unspecified.into(),
     };
     Ok(AttemptLocation { run, step: handle, attempt, node, locator })
+}
+
+/// Returns the error for a task that has no attempt. It is retryable only if the task may still start.
+fn not_started(state: &State, step: &Step, index: u32) -> Status {
+    let name = &state.task_spec(step).name;
+    let record = if index < step.opened { state.tables().tasks().get(step.task(index)) } else { None };
+    let reason = match record.map(|task| &task.state) {
+        Some(TaskState::Ended(reason)) => Some(reason.clone()),
+        _ if step.is_ended() => step.first_failure.clone().or(step.skip_reason.map(EndReason::Skipped)),
+        _ => {
+            let message = format!("task `{name}` has not started yet");
+            return super::missing_from(state, ErrorCode::LogsUnavailable, message);
+        }
+    };
+
+    let cause = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+    super::missing_from(state, ErrorCode::UnknownTask, format!("task `{name}` never ran{cause}"))
 }
 
 /// Relays the node's frames as chunks, and grants the node flow control credit as the client consumes them.

@@ -22,11 +22,12 @@ impl Nodes for Api {
     ) -> Result<Response<v1::ListNodesReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(request.stale_ok).await?;
+        let first = pagination::parse_name(&request.page_token)?;
         let (nodes, next_page_token) = pagination::paginate(
-            view.state.index().nodes().range(request.page_token..),
+            view.state.index().nodes().range(first..),
             pagination::size(request.page_size),
             |(_, handle)| render::node(&view.state, **handle),
-            |(name, _)| (*name).clone(),
+            |(name, _)| pagination::name_token(name),
         );
         Ok(Response::new(v1::ListNodesReply { nodes, next_page_token, as_of_index: view.applied.index }))
     }

@@ -12,6 +12,8 @@ const SIZE_MAX: usize = 1_000;
 const SIZE_DEFAULT: usize = 100;
 /// A page ends before the item that would take it over this size, in bytes. gRPC clients accept 4 MiB by default.
 const PAGE_BYTES_MAX: usize = 3 << 20;
+/// Distinguishes a token that holds a name from arbitrary text.
+const NAME_PREFIX: &str = "from.";
 
 /// Applies the default and the maximum to a requested page size.
 pub(super) fn size(requested: u32) -> usize {
@@ -85,6 +87,19 @@ pub(super) fn parse_tenant_and_name(token: &str) -> Result<(&str, &str), Status>
         return Ok(("", ""));
     }
     token.split_once('/').ok_or_else(invalid_token)
+}
+
+/// Returns the token of the page that starts at this name.
+pub(super) fn name_token(name: &str) -> String {
+    format!("{NAME_PREFIX}{name}")
+}
+
+/// Parses a token from [`name_token`]. The name is empty for the first page.
+pub(super) fn parse_name(token: &str) -> Result<String, Status> {
+    if token.is_empty() {
+        return Ok(String::new());
+    }
+    token.strip_prefix(NAME_PREFIX).map(str::to_owned).ok_or_else(invalid_token)
 }
 
 /// Parses a token that consists of one value. Returns `None` for the first page.

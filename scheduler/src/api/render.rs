@@ -23,7 +23,7 @@ pub(super) use event::run_event;
 pub(super) use explanation::{plan, why};
 pub(super) use job::{job, next_scheduled_times, outcomes};
 pub(super) use lineage::{can_see_dataset, dataset, graph};
-pub(super) use run::{found_run, run, run_with_steps, step, step_state, summary};
+pub(super) use run::{found_run, known_size, run, run_with_steps, step, step_state, summary};
 pub(super) use service::ServiceSnapshot;
 pub(super) use task::{task, with_value};
 

@@ -64,14 +64,15 @@ impl Tenants for Api {
         let top =
             (!request.tenant.is_empty()).then(|| find_tenant(&view.state, &request.tenant)).transpose()?;
         let usage = metering::RecentUsage::new(&view.state, days, admitted.server.log.time().time);
-        let seen = view.state.index().tenants().range(request.page_token..).filter(|(name, tenant)| {
+        let first = pagination::parse_name(&request.page_token)?;
+        let seen = view.state.index().tenants().range(first..).filter(|(name, tenant)| {
             admitted.caller_scope().includes(name) && view.state.index().quotas.is_within(**tenant, top)
         });
         let (tenants, next_page_token) = pagination::paginate(
             seen,
             pagination::size(request.page_size),
             |&(_, tenant)| render::tenant_usage(&view.state, *tenant, &usage.total(*tenant)),
-            |(name, _)| (*name).clone(),
+            |(name, _)| pagination::name_token(name),
         );
         Ok(Response::new(v1::TenantUsageReply {
             tenants,
@@ -84,7 +85,7 @@ impl Tenants for Api {
         &self,
         request: Request<v1::GetTenantRequest>,
     ) -> Result<Response<v1::GetTenantReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.name))?;
+        let (admitted, request) = self.auth.admit_in_tenant(request, |request| &mut request.name)?;
         let view = admitted.read(request.stale_ok).await?;
         let tenant = Some(render::tenant_with_shares(&view.state, find_tenant(&view.state, &request.name)?));
         Ok(Response::new(v1::GetTenantReply { tenant, as_of_index: view.applied.index }))
@@ -96,12 +97,13 @@ impl Tenants for Api {
     ) -> Result<Response<v1::ListTenantsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
         let view = admitted.read(request.stale_ok).await?;
-        let named = view.state.index().tenants().range(request.page_token..);
+        let first = pagination::parse_name(&request.page_token)?;
+        let named = view.state.index().tenants().range(first..);
         let (tenants, next_page_token) = pagination::paginate(
             named.filter(|(name, _)| admitted.scope().includes(name)),
             pagination::size(request.page_size),
             |(_, handle)| render::tenant(&view.state, **handle),
-            |(name, _)| (*name).clone(),
+            |(name, _)| pagination::name_token(name),
         );
         Ok(Response::new(v1::ListTenantsReply { tenants, next_page_token, as_of_index: view.applied.index }))
     }

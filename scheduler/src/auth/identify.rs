@@ -64,6 +64,8 @@ pub enum AuthError {
         "invalid token: it has expired, was revoked, or belongs to a different cluster; get a new one, or sign in again"
     )]
     InvalidToken,
+    #[error("the `authorization` header must have the prefix `Bearer `, followed by the token")]
+    NotBearer,
     /// The token crossed a network unencrypted, so it may have been intercepted.
     #[error(
         "the token was sent in plaintext, which this server accepts only from localhost. Run `berth \
@@ -113,6 +115,7 @@ impl AuthError {
             AuthError::NoToken
             | AuthError::LocalUser(_)
             | AuthError::InvalidToken
+            | AuthError::NotBearer
             | AuthError::Plaintext
             | AuthError::Removed
             | AuthError::Expired
@@ -179,7 +182,7 @@ impl Authenticator {
     fn authenticate(&self, headers: &HeaderMap, from: Peer) -> Result<Caller, AuthError> {
         let Some(header) = headers.get(bearer::HEADER) else {
             return match from {
-                // Requests relayed by the web UI never inherit the server's privileges.
+                // Requests relayed by the web UI or a follower never inherit the server's privileges.
                 _ if headers.contains_key(bearer::RELAYED_HEADER) => Err(AuthError::NoToken),
                 Peer::Local { user } if is_privileged(user) => Ok(operator(user_name(user))),
                 Peer::Local { user } => Err(AuthError::LocalUser(user)),
@@ -193,7 +196,7 @@ impl Authenticator {
         if matches!(&from, Peer::Remote(caller) if !caller.is_private()) {
             return Err(AuthError::Plaintext);
         }
-        let hash = header.to_str().ok().and_then(bearer::hash_from_header).ok_or(AuthError::InvalidToken)?;
+        let hash = header.to_str().ok().and_then(bearer::hash_from_header).ok_or(AuthError::NotBearer)?;
         check_token(&self.log, hash)
     }
 }

@@ -1,18 +1,22 @@
-//! Middleware that proxies local users' requests to the leader when only the leader can serve them. Local
-//! users are authenticated through this server's Unix socket, so they cannot call a leader on another host
-//! directly.
+//! Middleware that proxies a request to the leader when only the leader can serve it, so that a client needs only
+//! one server's address. The leader authenticates a remote caller again, by the caller's own token. This server's
+//! certificate vouches only for the users of its Unix socket.
 
 use std::convert::Infallible;
 use std::error::Error;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use berth_proto::bearer;
 use berth_proto::convert::status::{detail, to_status};
 use berth_proto::v1::ErrorCode;
 use berth_tls::{Connector, Dialer};
+use http::{HeaderMap, HeaderValue};
+use http_body_util::BodyExt as _;
 use tonic::body::Body;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{ConnectError, Status};
@@ -20,10 +24,12 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 use super::identify::{ACTOR_HEADER, user_name};
-use super::{Peer, relayed};
+use super::{Access, Caller, Peer, relayed};
 use crate::raft_log::Log;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval and the timeout of the pings that detect an unresponsive leader.
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// Methods that only the leader can serve.
 const LEADER_METHODS: &[&str] = &[
@@ -40,9 +46,14 @@ const LEADER_METHODS: &[&str] = &[
     "/berth.v1.Recovery/SetFenceAfter",
     "/berth.v1.Operator/Members",
     "/berth.v1.Operator/AddMember",
-    "/berth.v1.Operator/RemoveMember",
     "/berth.v1.Operator/SwitchOver",
     "/berth.v1.Operator/RequireAuth",
+];
+
+/// Methods of the leader that are proxied only for local users, who cannot call another host. Remote callers are
+/// redirected: agents and servers follow the leader, and a server that proxied its own removal could lose the reply.
+const LOCAL_LEADER_METHODS: &[&str] = &[
+    "/berth.v1.Operator/RemoveMember",
     "/berth.internal.v1.Join/JoinServer",
     "/berth.agent.v1.Agents/Session",
     "/berth.agent.v1.Agents/Logs",
@@ -58,7 +69,7 @@ pub struct LeaderProxyLayer(Arc<Upstream>);
 struct Upstream {
     log: Log,
     dialer: Dialer,
-    /// The cached address of the leader and the channel to it.
+    /// The cached address of the leader and the channel to it, for [`LOCAL_LEADER_METHODS`].
     leader: Mutex<Option<(String, Channel)>>,
 }
 
@@ -70,23 +81,85 @@ impl LeaderProxyLayer {
 }
 
 impl Upstream {
+    /// Returns the headers with which to proxy a request, or `None` if this server must respond itself.
+    fn proxy_headers(&self, request: &http::Request<Body>) -> Option<HeaderMap> {
+        let path = request.uri().path();
+        let peer = request.extensions().get::<Peer>()?;
+        let is_local = matches!(peer, Peer::Local { .. });
+        let is_proxied = LEADER_METHODS.contains(&path) || (is_local && LOCAL_LEADER_METHODS.contains(&path));
+        if !is_proxied || self.log.manages_membership() {
+            return None;
+        }
+
+        let mut headers = request.headers().clone();
+        let Peer::Local { user } = peer else {
+            return self.remote_headers(headers, request.extensions().get::<Access>()?.caller());
+        };
+
+        relayed::strip_untrusted_header(&mut headers, peer);
+        // The leader attributes the request to this user rather than to this server.
+        headers.insert(ACTOR_HEADER, HeaderValue::from_str(&user_name(*user)).ok()?);
+        Some(headers)
+    }
+
+    /// Marks a remote caller's request as relayed, which denies it the privileges of this server's certificate.
+    fn remote_headers(&self, mut headers: HeaderMap, caller: &Caller) -> Option<HeaderMap> {
+        // Two servers may each believe that the other is the leader.
+        if headers.contains_key(bearer::RELAYED_HEADER) {
+            return None;
+        }
+
+        if caller.anonymous {
+            headers.remove(bearer::HEADER);
+            headers.insert(ACTOR_HEADER, HeaderValue::from_str(&caller.subject).ok()?);
+        } else if caller.token.is_none() || !self.is_encrypted() {
+            // A client certificate cannot be passed on, and a token must not cross the network in plaintext.
+            return None;
+        }
+
+        headers.insert(bearer::RELAYED_HEADER, HeaderValue::from_str(&caller.from).ok()?);
+        Some(headers)
+    }
+
+    fn is_encrypted(&self) -> bool {
+        match &self.dialer {
+            Dialer::Plain => false,
+            Dialer::PreferTls(_, allows_plaintext) => !allows_plaintext.load(Ordering::Relaxed),
+            Dialer::Encrypted(_) => true,
+        }
+    }
+
     /// Returns a channel to the leader, or `None` if this member is the leader or no leader is known.
-    async fn leader(&self) -> Option<Channel> {
+    async fn leader(&self, path: &str) -> Option<Channel> {
         let address = self.log.leader_address().await;
         if self.log.manages_membership() || address.is_empty() {
             return None;
         }
+
+        // On a shared connection, one tenant's stalled streams would use up the flow control window of all.
+        if LEADER_METHODS.contains(&path) {
+            return self.connect(&address);
+        }
+
         let mut cached = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((at, channel)) = &*cached
             && *at == address
         {
             return Some(channel.clone());
         }
-        let endpoint =
-            Endpoint::from_shared(format!("http://{address}")).ok()?.connect_timeout(CONNECT_TIMEOUT);
-        let channel = endpoint.connect_with_connector_lazy(Connector(self.dialer.clone()));
+        let channel = self.connect(&address)?;
         *cached = Some((address, channel.clone()));
         Some(channel)
+    }
+
+    fn connect(&self, address: &str) -> Option<Channel> {
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))
+            .ok()?
+            .connect_timeout(CONNECT_TIMEOUT)
+            .http2_keep_alive_interval(KEEP_ALIVE)
+            .keep_alive_timeout(KEEP_ALIVE)
+            .keep_alive_while_idle(true);
+        Some(endpoint.connect_with_connector_lazy(Connector(self.dialer.clone())))
     }
 }
 
@@ -122,24 +195,16 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let user = match request.extensions().get::<Peer>() {
-            Some(Peer::Local { user }) => Some(*user),
-            Some(Peer::Remote(_)) | None => None,
-        };
-        let Some(user) = user else { return Box::pin(self.inner.call(request)) };
-        if self.upstream.log.manages_membership() || !LEADER_METHODS.contains(&request.uri().path()) {
+        let Some(headers) = self.upstream.proxy_headers(&request) else {
             return Box::pin(self.inner.call(request));
-        }
-        relayed::strip_untrusted_header(request.headers_mut(), &Peer::Local { user });
-        // Pass on the user's name, so that the leader attributes the request to the user rather than to this
-        // server.
-        if let Ok(name) = user_name(user).parse() {
-            request.headers_mut().insert(ACTOR_HEADER, name);
-        }
+        };
+
+        let uri = request.uri().clone();
         let upstream = Arc::clone(&self.upstream);
         let mut inner = self.inner.clone();
         Box::pin(async move {
-            let Some(leader) = upstream.leader().await else { return inner.call(request).await };
+            let Some(leader) = upstream.leader(uri.path()).await else { return inner.call(request).await };
+            *request.headers_mut() = headers;
             Ok(forward(leader, request).await)
         })
     }
@@ -151,7 +216,16 @@ async fn forward(mut leader: Channel, request: http::Request<Body>) -> http::Res
         std::future::poll_fn(|context| leader.poll_ready(context)).await?;
         leader.call(request).await
     };
-    response.await.unwrap_or_else(|error| connection_failure(&error).into_http())
+    match response.await {
+        Ok(response) => response.map(|body| Body::new(body.map_err(|error| broken_stream(&error)))),
+        Err(error) => connection_failure(&error).into_http(),
+    }
+}
+
+/// Converts a transport error in a response body. The leader's own errors arrive as trailers instead.
+fn broken_stream(error: &Status) -> Status {
+    let message = format!("the connection to the leader was lost: {}", error.message());
+    to_status(&detail(ErrorCode::OutcomeUnknown, message))
 }
 
 /// Converts a transport error. Only a failure to connect proves that the leader has not received the request.

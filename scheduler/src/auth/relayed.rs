@@ -1,4 +1,4 @@
-//! Client addresses of requests that the web gateway relays. The audit log records the browser's address, not the gateway's.
+//! Client addresses of requests that the web gateway or a follower relays. The audit log records the client's address.
 
 use std::net::IpAddr;
 

@@ -49,9 +49,9 @@ use crate::auth::{AccessLayer, EpochLayer, LeaderProxyLayer, PUBLIC_MESSAGE_BYTE
 /// The router with its middleware stack.
 pub(super) type ApiRouter = Router<
     Stack<
-        SharesLayer,
+        LeaderProxyLayer,
         Stack<
-            LeaderProxyLayer,
+            SharesLayer,
             Stack<AccessLayer, Stack<EpochLayer, Stack<RequestSpanLayer, tower_layer::Identity>>>,
         >,
     >,
@@ -95,8 +95,8 @@ pub(super) fn routes(
         .layer(RequestSpanLayer)
         .layer(epoch)
         .layer(access)
-        .layer(leader_proxy)
         .layer(shares)
+        .layer(leader_proxy)
         .add_service(health_service.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
         .add_service(reflection_v1.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))
         .add_service(reflection_v1alpha.max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX))

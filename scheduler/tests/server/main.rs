@@ -12,6 +12,7 @@ mod disk_full;
 mod grpc_certificate;
 mod identities;
 mod key_rotation;
+mod leader_proxy;
 mod one_server;
 mod operations;
 mod poison;

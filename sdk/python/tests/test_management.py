@@ -1,12 +1,13 @@
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
+from typing import Any
 
 import pytest
 from cluster import Cluster, fake, shell
 
 import berth
 from berth._wire import encode_amounts
-from berth.v1 import jobs_pb2, runs_pb2, stubs
+from berth.v1 import jobs_pb2, runs_pb2, stubs, tenants_pb2
 
 
 @pytest.fixture
@@ -35,7 +36,7 @@ def test_tenant_update_keeps_what_it_does_not_mention(operator: berth.Client) ->
     operator.apply_tenant("lab", limit={"cpu": 3}, clear=["weight"])
     assert settings() == (1, {"cpu": 3, "memory": 1 << 30})
 
-    operator.apply_tenant("lab", clear=["limit.memory"])
+    operator.apply_tenant("lab", clear="limit.memory")
     assert settings() == (1, {"cpu": 3})
 
     operator.apply_tenant("lab", weight=2, replace=True)
@@ -61,6 +62,25 @@ def test_created_token_manages_secrets_until_revoked(operator: berth.Client, clu
         assert operator.revoke_token("vault/bo") == []
         with pytest.raises(berth.Denied):
             admin.tenant()
+
+
+def test_token_belongs_to_the_clients_tenant(cluster: Cluster) -> None:
+    with berth.Client(cluster.socket, tenant="acme", timeout=60) as client:
+        for name, tenant in [("scoped", "acme"), ("/scoped", "default")]:
+            token = client.create_token(name, "viewer")
+            with berth.Client(cluster.leader_first(), token=token) as viewer:
+                assert viewer.call(stubs.Tenants.Get, tenants_pb2.GetTenantRequest()).tenant.name == tenant
+            client.revoke_token(name)
+
+
+@pytest.mark.parametrize("value", [b"\xff", "\udcff", 1])
+def test_argument_of_the_wrong_type_is_invalid(operator: berth.Client, value: Any) -> None:
+    with pytest.raises(berth.Invalid, match="UTF-8"):
+        operator.set_secret("k", value)
+    with pytest.raises(berth.Invalid, match="timedelta"):
+        operator.create_token("t", "viewer", lifetime=value)
+    with pytest.raises(berth.Invalid, match="timedelta"):
+        operator.drain_node("n", stop_after=value)
 
 
 def test_manages_a_job(client: berth.Client) -> None:

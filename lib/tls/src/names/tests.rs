@@ -6,7 +6,7 @@ use std::sync::Arc;
 use berth_api::tls::provider;
 use berth_listener::{Limiter, Limits};
 use futures_util::StreamExt;
-use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, date_time_ymd};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -52,7 +52,7 @@ impl Server {
         params.not_after = date_time_ymd(expiry_year, 1, 1);
 
         let ca = CertificateAuthority::create(0).unwrap();
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = ca.issue(params, key.public_key_raw()).unwrap();
 
         fs::write(self.files().chain, pem("CERTIFICATE", &certificate)).unwrap();

@@ -5,6 +5,7 @@ use berth_proto::v1;
 use berth_state::State;
 use berth_state::apply::instance_error;
 use berth_types::id::{JobHandle, TenantHandle};
+use tonic::Status;
 
 use super::list::RUNS_MAX;
 use crate::api::{pagination, render};
@@ -19,10 +20,11 @@ pub(super) fn list(
     scope: &Scope,
     template: JobHandle,
     request: &v1::ListJobInstancesRequest,
-) -> (Vec<v1::JobInstanceView>, String) {
+) -> Result<(Vec<v1::JobInstanceView>, String), Status> {
+    let first = pagination::parse_name(&request.page_token)?;
     let name = |child: &TenantHandle| &state.tenant(*child).name;
     let mut children: Vec<TenantHandle> = state.index().quotas.children(state.job(template).tenant).collect();
-    children.retain(|child| *name(child) >= request.page_token && scope.includes(name(child)));
+    children.retain(|child| *name(child) >= first && scope.includes(name(child)));
     children.sort_by_cached_key(name);
     let listed = children.into_iter().filter(|child| {
         state.is_instance_outdated(*child, &request.job)
@@ -31,12 +33,12 @@ pub(super) fn list(
     let size = pagination::size(request.page_size).min(PAGE_SIZE_MAX);
     let runs = request.runs.clamp(1, RUNS_MAX);
     let mut budget = SearchBudget::default();
-    pagination::paginate(
+    Ok(pagination::paginate(
         listed,
         size,
         |child| view(state, *child, &request.job, runs as usize, &mut budget),
-        |child| name(child).clone(),
-    )
+        |child| pagination::name_token(name(child)),
+    ))
 }
 
 fn view(

@@ -29,7 +29,8 @@ pub(in crate::api) fn parse(
 }
 
 fn reply(request: v1::ParseRequest) -> v1::ParseReply {
-    let (spec, report) = match berth_spec::parse(request.text.as_bytes(), &request.name) {
+    let name = if request.name.is_empty() { "<spec>" } else { request.name.as_str() };
+    let (spec, report) = match berth_spec::parse(request.text.as_bytes(), name) {
         Ok(mut parsed) => {
             if !parsed.has_field("tenant") {
                 parsed.job.tenant = request.tenant;
@@ -79,6 +80,13 @@ mod tests {
         set(&mut minimal, complete);
 
         assert_eq!(job_spec::from_client(minimal).unwrap(), expected, "{yaml}");
+    }
+
+    #[test]
+    fn report_names_a_text_that_has_no_name() {
+        let text = format!("apiVersion: berth/v1\nname: j\ntypo: 1\n{JOB}\n");
+        let report = reply(v1::ParseRequest { text, ..Default::default() }).report;
+        assert!(report.contains("<spec>:3:"), "{report}");
     }
 
     #[test]

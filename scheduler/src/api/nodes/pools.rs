@@ -33,11 +33,12 @@ impl Pools for Api {
     ) -> Result<Response<v1::ListPoolsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(request.stale_ok).await?;
+        let first = pagination::parse_name(&request.page_token)?;
         let (mut pools, next_page_token) = pagination::paginate(
-            render::pools(&view.state).into_iter().filter(|(name, _)| *name >= request.page_token.as_str()),
+            render::pools(&view.state).into_iter().filter(|(name, _)| *name >= first.as_str()),
             pagination::size(request.page_size),
             |(_, pool)| pool.clone(),
-            |(name, _)| (*name).to_owned(),
+            |(name, _)| pagination::name_token(name),
         );
         for pool in &mut pools {
             check_provider(admitted.server.providers.clone(), pool).await;

@@ -37,11 +37,12 @@ impl Upgrades for Api {
             Err(blocked_reason) => (0, blocked_reason.to_string()),
         };
         let tables = view.state.tables();
+        let first = pagination::parse_name(&request.page_token)?;
         let (nodes, next_page_token) = pagination::paginate(
-            view.state.index().nodes().range(request.page_token..),
+            view.state.index().nodes().range(first..),
             pagination::size(request.page_size),
             |(_, handle)| release_of(view.state.node(**handle)),
-            |(name, _)| (*name).clone(),
+            |(name, _)| pagination::name_token(name),
         );
         let feature_level = tables.header.feature_level;
         Ok(Response::new(v1::UpgradeStatusReply {

@@ -333,7 +333,7 @@ fn skip_cause(state: &State, step: &Step, reason: SkipReason) -> String {
 
 /// Returns the number of tasks in a step, or `None` if it is not known yet. For a step that has not opened
 /// yet, the number comes from the spec if it is fixed there.
-fn known_size(step: &Step, count: &Count) -> Option<u32> {
+pub(in crate::api) fn known_size(step: &Step, count: &Count) -> Option<u32> {
     let opened = match step.state {
         StepState::Waiting => false,
         StepState::Skipped => step.size > 0 || step.skip_reason == Some(SkipReason::NoItems),

@@ -25,7 +25,7 @@ pub(crate) fn apply_tenants(
         let tenant = cx.state.tenant_in_tree(&update.spec.name).with_update(update, mask);
         checks::resource_count_is_within_limit(index, &tenant)?;
         if !force {
-            checks::resources_are_known(cx.state, index, &tenant)?;
+            checks::resources_are_known(cx.state, index, &tenant, mask)?;
         }
         tenants.push(tenant);
     }

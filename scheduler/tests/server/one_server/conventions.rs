@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use berth_proto::FieldMask;
 use berth_proto::convert::job_spec;
 use berth_proto::v1::jobs_client::JobsClient;
+use berth_proto::v1::logs_client::LogsClient;
+use berth_proto::v1::nodes_client::NodesClient;
 use berth_proto::v1::runs_client::RunsClient;
 use berth_proto::v1::secrets_client::SecretsClient;
 use berth_proto::v1::tenants_client::TenantsClient;
@@ -47,6 +49,12 @@ fn tenant(name: &str) -> v1::TenantSpec {
 
 fn amounts(pairs: &[(&str, u64)]) -> BTreeMap<String, u64> {
     pairs.iter().map(|&(name, amount)| (name.to_owned(), amount)).collect()
+}
+
+#[track_caller]
+fn assert_status(status: &Status, code: Code, text: &str) {
+    assert_eq!(status.code(), code, "{status}");
+    assert!(status.message().contains(text), "{status}");
 }
 
 /// Applies a tenant, with a mask if there are any `paths`, and reads it back.
@@ -154,6 +162,11 @@ async fn tenant_needs_only_a_name_and_keeps_what_an_update_omits() {
 
     let cleared = apply(&cluster, tenant("acme"), &["limit.memory"]).await.unwrap();
     assert_eq!((cleared.weight, cleared.limit), (2.5, amounts(&[cpu])));
+
+    apply(&cluster, tenant("acme"), &["limit.memory"]).await.expect("clearing is idempotent");
+    for typo in ["limit.memroy", "guarantee.cpus"] {
+        assert_eq!(error_code(apply(&cluster, tenant("acme"), &[typo]).await), ErrorCode::Invalid);
+    }
 
     let replaced = apply(&cluster, tenant("acme"), &["*"]).await.unwrap();
     assert_eq!((replaced.weight, replaced.limit), (1.0, amounts(&[])));
@@ -273,4 +286,79 @@ async fn v1alpha_reflection_lists_the_api_without_a_valid_token() {
         assert!(has("berth.v1.Jobs") && has("grpc.health.v1.Health"), "{list:?}");
         assert!(!has("berth.agent.v1.Agents"), "{list:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_of_a_task_without_attempts_is_retryable_until_the_task_ends() {
+    let cluster = ready_cluster().await;
+    let mut spec = test_job(&["a", "b"]);
+    spec.tasks[1].after = vec![0];
+    let run = submit(&cluster, &spec, 1).await.run;
+    let read = async |task: &str, index: u32| {
+        let request =
+            v1::ReadLogsRequest { run: run.clone(), task: task.into(), index, ..Default::default() };
+        LogsClient::new(cluster.channel.clone()).read(request).await.unwrap_err()
+    };
+
+    for task in ["a", "b"] {
+        assert_status(&read(task, 0).await, Code::Unavailable, "has not started");
+        assert_status(&read(task, 1).await, Code::NotFound, "has 1 indexes");
+    }
+
+    let mut runs = RunsClient::new(cluster.channel.clone());
+    runs.cancel(v1::CancelRunRequest { run: run.clone(), ..Default::default() }).await.unwrap();
+    let watch = v1::WatchRunsRequest { run: run.clone(), until_ended: true, ..Default::default() };
+    last_state(runs.watch(watch).await.unwrap().into_inner()).await.unwrap();
+    for task in ["a", "b"] {
+        assert_status(&read(task, 0).await, Code::NotFound, "never ran: ");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn submit_rejects_what_cannot_take_effect() {
+    let cluster = ready_cluster().await;
+    let mut jobs = JobsClient::new(cluster.channel.clone());
+    let with_memory = |bytes: u64| {
+        let mut spec = test_job(&["a"]);
+        spec.tasks[0].resources.insert("memory".to_owned(), bytes);
+        submission(&spec, false, 1)
+    };
+    let valid = with_memory(1 << 20);
+    let params = [("day".to_owned(), "1".to_owned())].into();
+
+    for (request, expected) in [
+        (v1::SubmitRequest { start: true, ..Default::default() }, "unless `job`"),
+        (v1::SubmitRequest { params, ..valid.clone() }, "requires `start`"),
+        (v1::SubmitRequest { no_downstream: true, ..valid.clone() }, "requires `start`"),
+        (with_memory(512), "is 512 bytes"),
+    ] {
+        assert_status(&jobs.submit(request).await.unwrap_err(), Code::InvalidArgument, expected);
+    }
+    jobs.submit(valid).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn list_by_name_accepts_only_page_tokens() {
+    let cluster = ready_cluster().await;
+    apply(&cluster, tenant("acme"), &[]).await.unwrap();
+    let mut tenants = TenantsClient::new(cluster.channel.clone());
+    let page = |page_token| v1::ListTenantsRequest { page_size: 1, page_token, ..Default::default() };
+
+    let first = tenants.list(page(String::new())).await.unwrap().into_inner();
+    let second = tenants.list(page(first.next_page_token)).await.unwrap().into_inner();
+    assert_eq!(second.tenants[0].name, "default");
+
+    assert_eq!(error_code(tenants.list(page("zzz".to_owned())).await), ErrorCode::Invalid);
+    let request = v1::ListNodesRequest { page_token: "zzz".into(), ..Default::default() };
+    assert_eq!(error_code(NodesClient::new(cluster.channel.clone()).list(request).await), ErrorCode::Invalid);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_without_its_prefix_is_explained() {
+    let cluster = SecureCluster::one_server().await;
+    let mut request = tonic::Request::new(v1::GetTenantRequest::default());
+    request.metadata_mut().insert("authorization", "berth_secret".parse().unwrap());
+
+    let rejected = TenantsClient::new(cluster.caller(None, None)).get(request).await.unwrap_err();
+    assert_status(&rejected, Code::Unauthenticated, "`Bearer `");
 }

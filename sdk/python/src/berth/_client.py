@@ -30,7 +30,7 @@ from ._pool import Pool
 from ._rejections import errors_among
 from ._spec import Job, Spec, as_text, resolved_text
 from ._views import Applied, Calendar, JobInfo, Node, Run, SecretInfo, Service, Task, Tenant, TokenInfo, Usage
-from ._wire import Amounts, encode_amounts, enum_name, spell
+from ._wire import Amounts, as_list, encode_amounts, enum_name, require_timedelta, secret_text, spell
 from .v1 import (
     calendars_pb2,
     jobs_pb2,
@@ -73,7 +73,8 @@ class AsyncClient:
         timeout: float = 15,
     ) -> None:
         self._pool = Pool(_config.resolve(servers, token, context), timeout)
-        self._tenant = tenant or os.environ.get("BERTH_TENANT")
+        self._chosen_tenant = tenant or os.environ.get("BERTH_TENANT", "")
+        self._tenant = self._chosen_tenant
 
     async def __aenter__(self) -> Self:
         return self
@@ -169,7 +170,7 @@ class AsyncClient:
 
         Without `weekdays`, a calendar keeps its working days, and a new one has `mon` to `fri`.
         """
-        days = [enum_name(calendars_pb2.Weekday, day) for day in weekdays or ()]
+        days = [enum_name(calendars_pb2.Weekday, day) for day in as_list(weekdays or ())]
         with _writing(idempotency_key):
             tenant, name = await self._split_name(name)
             request = calendars_pb2.SetCalendarRequest(
@@ -526,15 +527,16 @@ class AsyncClient:
             max_running=max_running,
             max_queued=max_queued,
             submissions_per_second=submissions_per_second,
-            memory_overcommit=memory_overcommit,
             notify=notify,
         )
+        if memory_overcommit is not None:
+            spec.memory_overcommit = memory_overcommit
 
         request = tenants_pb2.ApplyTenantsRequest(tenants=[spec], force=force)
         if replace:
             request.update_mask.paths.append("*")
         elif clear:
-            request.update_mask.paths.extend([*_present_paths(spec), *clear])
+            request.update_mask.paths.extend([*_present_paths(spec), *as_list(clear)])
 
         with _writing(idempotency_key):
             await self._write(stubs.Tenants.Apply, request, idempotency_key)
@@ -568,10 +570,11 @@ class AsyncClient:
     async def create_token(self, name: str, role: str, *, lifetime: timedelta | None = None) -> str:
         """Creates a token, and returns it. The servers store only its hash.
 
-        `name` is `TENANT/NAME`, or `NAME` for a cluster-wide token. `role` is `viewer`, `submitter`, `admin`
+        `name` is `TENANT/NAME`, or `/NAME` for a cluster-wide token. `NAME` belongs to the client's `tenant`
+        or `BERTH_TENANT`, and is cluster-wide if neither is set. `role` is `viewer`, `submitter`, `admin`
         or `operator`. After `OutcomeUnknown`, revoke the token and create it again.
         """
-        tenant, _, short_name = name.rpartition("/")
+        tenant, short_name = self._split_token_name(name)
         secret = f"berth_{token_hex(32)}"
         request = tokens_pb2.CreateTokenRequest(
             tenant=tenant,
@@ -580,7 +583,7 @@ class AsyncClient:
             hash=hashlib.sha256(secret.encode()).digest()[:16],
         )
         if lifetime is not None:
-            request.lifetime.FromTimedelta(lifetime)
+            request.lifetime.FromTimedelta(require_timedelta("lifetime", lifetime))
 
         try:
             with _writing():
@@ -600,7 +603,7 @@ class AsyncClient:
         self, name: str, *, keep_created: bool = False, idempotency_key: str | None = None
     ) -> list[str]:
         """Revokes a token and, without `keep_created`, those created with it, whose names it returns."""
-        tenant, _, name = name.rpartition("/")
+        tenant, name = self._split_token_name(name)
         request = tokens_pb2.RevokeTokenRequest(tenant=tenant, name=name, keep_created=keep_created)
         with _writing(idempotency_key):
             reply = await self._write(stubs.Tokens.Revoke, request, idempotency_key)
@@ -612,7 +615,7 @@ class AsyncClient:
         """Creates or replaces a secret. A slash is part of the name, as in `db/password`."""
         with _writing(idempotency_key):
             tenant = tenant or await self._default_tenant()
-            request = secrets_pb2.SetSecretRequest(tenant=tenant, name=name, value=value)
+            request = secrets_pb2.SetSecretRequest(tenant=tenant, name=name, value=secret_text(value))
             await self._write(stubs.Secrets.Set, request, idempotency_key)
 
     async def secrets(self, tenant: str | None = None) -> AsyncGenerator[SecretInfo, None]:
@@ -657,7 +660,7 @@ class AsyncClient:
         """
         request = nodes_pb2.DrainNodeRequest(name=name, force=force)
         if stop_after is not None:
-            request.stop_after.FromTimedelta(stop_after)
+            request.stop_after.FromTimedelta(require_timedelta("stop_after", stop_after))
 
         with _writing(idempotency_key):
             await self._write(stubs.Nodes.Drain, request, idempotency_key)
@@ -760,6 +763,10 @@ class AsyncClient:
             caller = await self._pool.call(stubs.Tokens.WhoAmI, tokens_pb2.WhoAmIRequest())
             self._tenant = caller.tenant or "default"
         return self._tenant
+
+    def _split_token_name(self, name: str) -> tuple[str, str]:
+        tenant, slash, short_name = name.rpartition("/")
+        return (tenant if slash else self._chosen_tenant), short_name
 
     async def _split_name(self, job: str) -> tuple[str, str]:
         if job.endswith((".yaml", ".yml", ".json")):

@@ -1,7 +1,9 @@
 """Converts enums and resource amounts between the API's form and the one that specs and the CLI use."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from datetime import timedelta
 from fractions import Fraction
 from typing import Any
 
@@ -34,6 +36,26 @@ def enum_name(enum: Any, spelling: str) -> str:
 def _spellings(enum: Any) -> dict[int, str]:
     prefix = enum.Name(0).removesuffix("UNSPECIFIED")
     return {number: name.removeprefix(prefix).lower() for name, number in enum.items() if number}
+
+
+def as_list(values: str | Sequence[str]) -> list[str]:
+    """Treats a string as one value, instead of as its characters."""
+    return [values] if isinstance(values, str) else list(values)
+
+
+def require_timedelta(argument: str, value: object) -> timedelta:
+    if not isinstance(value, timedelta):
+        raise Invalid(f"`{argument}` must be a datetime.timedelta, such as timedelta(days=1), not {value!r}")
+    return value
+
+
+def secret_text(value: object) -> str:
+    """Returns a secret as text. Unlike those of protobuf, the error does not contain the value."""
+    with suppress(UnicodeError):
+        encoded = value.encode() if isinstance(value, str) else value
+        if isinstance(encoded, bytes):
+            return encoded.decode()
+    raise Invalid("a secret must be UTF-8 text; encode binary data first, for example as base64")
 
 
 def encode_amounts(amounts: Amounts | None) -> dict[str, int]:

@@ -1,7 +1,7 @@
 //! Validation of tenant changes. Each function is named after the rule it enforces.
 
-use berth_types::command::TenantInTree;
 use berth_types::command::reply::Rejection;
+use berth_types::command::{TenantInTree, UpdateMask};
 use berth_types::id::{ResourceHandle, TenantHandle};
 use berth_types::resources;
 use berth_types::resources::{CPU, MEMORY, RESOURCES_MAX};
@@ -30,6 +30,7 @@ pub(super) fn resources_are_known(
     state: &State,
     index: usize,
     tenant: &TenantInTree,
+    mask: &UpdateMask,
 ) -> Result<(), Rejection> {
     let before = state.tenant_in_tree(&tenant.spec.name);
     for ((field, amounts), (_, earlier)) in tenant.amounts().into_iter().zip(before.amounts()) {
@@ -38,7 +39,10 @@ pub(super) fn resources_are_known(
                 || earlier.contains_key(name)
                 || state.index.resources().contains_key(name)
         };
-        if let Some(name) = amounts.keys().find(|name| !is_known(name)) {
+
+        // A resource that the update clears appears only in the mask.
+        let mut names = amounts.keys().map(String::as_str).chain(mask.below(field));
+        if let Some(name) = names.find(|name| !is_known(name)) {
             return Err(Rejection::Invalid(format!(
                 "tenants[{index}].{field}.{name}: no node has this resource; pass `--force` if \
                  such nodes will join later"
