@@ -2,7 +2,7 @@
 
 use berth_executors::executor::Registration;
 use berth_types::command::AttemptUpdate;
-use berth_types::id::AttemptHandle;
+use berth_types::id::{AttemptHandle, TenantId};
 use berth_types::job_spec::ExecutorKind;
 use berth_types::time::{Millis, Timestamp};
 
@@ -18,6 +18,7 @@ pub struct Forgotten {
     pub name: String,
     /// The tenant that is charged for the directory.
     pub tenant: String,
+    pub tenant_id: TenantId,
     pub kind: ExecutorKind,
     pub at: Timestamp,
     /// True if the attempt failed. Its logs are then retained longer, since users are more likely to need
@@ -53,6 +54,8 @@ pub enum Effect {
     Forget { kind: ExecutorKind, attempt: AttemptHandle, name: String, at: Timestamp },
     /// Moves the directory of a forgotten attempt to the trash.
     Remove { attempt: AttemptHandle, forgotten: Forgotten },
+    /// Rewrites the journal without the records of removed attempts.
+    PurgeJournal,
     /// Deletes the node's copy of an upload. The next task that needs it downloads it again.
     RemoveUpload(String),
     /// Deletes all of the node's volumes except the listed ones.
@@ -84,6 +87,8 @@ pub enum EffectResult {
     RemoveFailed { attempt: AttemptHandle, forgotten: Forgotten },
     /// [`Effect::VerifyFrozen`] has found the attempt executing.
     NotFrozen(AttemptHandle),
+    /// The result of [`Effect::PurgeJournal`].
+    JournalPurged(Result<(), String>),
     /// The result of [`Effect::SelfTest`]: an error message, or `None` on success.
     SelfTested(Option<String>),
 }

@@ -127,6 +127,8 @@ pub struct Journal<D> {
     /// The attempts that have been accepted and not removed.
     names: BTreeSet<String>,
     bytes_until_compaction: usize,
+    /// False if the log may have records of removed attempts.
+    is_purged: bool,
 }
 
 /// Returns the ID of the journal on `disk`, creating a journal with `new_id` if none exists.
@@ -192,9 +194,10 @@ impl<D: Disk> Journal<D> {
             reported: contents.reported,
             names,
             bytes_until_compaction: GROWTH_BYTES_MIN,
+            is_purged: false,
         };
         if !contents.attempts.is_empty() {
-            journal.compact(contents)?;
+            tolerate_shortage(LOG, journal.compact(contents))?;
         }
         Ok((journal, entries))
     }
@@ -353,7 +356,21 @@ impl<D: Disk> Journal<D> {
         self.disk.remove(&dir).map_err(|source| write_error(&dir, source))?;
 
         self.names.remove(name);
+        self.is_purged = false;
         self.record(&Change::Removed { name: name.to_owned() })
+    }
+
+    /// Durably deletes the records of all removed attempts.
+    ///
+    /// # Errors
+    /// Returns an error if the log cannot be replaced, also if the disk is merely full.
+    pub fn purge(&mut self) -> Result<(), Error> {
+        if self.is_purged {
+            return Ok(());
+        }
+
+        let contents = read_log(&self.disk)?;
+        self.compact(contents).map_err(|source| write_error(LOG, source))
     }
 
     /// Removes the node's copy of an uploaded directory.
@@ -405,7 +422,7 @@ impl<D: Disk> Journal<D> {
 
         match read_log(&self.disk) {
             Err(Error::Read { source, .. }) if is_resource_exhausted(&source) => Ok(()),
-            contents => self.compact(contents?),
+            contents => tolerate_shortage(LOG, self.compact(contents?)),
         }
     }
 
@@ -416,15 +433,16 @@ impl<D: Disk> Journal<D> {
     }
 
     /// Replaces the log with one that lacks the removed attempts. If the disk is full, the old one stays in use.
-    fn compact(&mut self, mut contents: Contents) -> Result<(), Error> {
+    fn compact(&mut self, mut contents: Contents) -> io::Result<()> {
         contents.attempts.retain(|name, _| self.names.contains(name));
         let lines = contents.encode();
         self.bytes_until_compaction = lines.len().max(GROWTH_BYTES_MIN);
 
         // A removed directory that came back after a power failure, without its records, would look like corruption.
-        let written =
-            self.disk.sync_dir(ATTEMPTS).and_then(|()| self.disk.write(LOG, &lines, Durability::Synced));
-        tolerate_shortage(LOG, written)
+        self.disk.sync_dir(ATTEMPTS)?;
+        self.disk.write(LOG, &lines, Durability::Synced)?;
+        self.is_purged = true;
+        Ok(())
     }
 }
 

@@ -60,7 +60,7 @@ enum Error {
     )]
     NotAnInstance,
     #[error(
-        "an instance can have {CONNECTIONS_PER_ATTEMPT_MAX} connections to this API, and a tenant \
+        "an instance can have {CONNECTIONS_PER_ATTEMPT_MAX} connections to this API, and a tenant's group \
          {CONNECTIONS_PER_TENANT_MAX} on each node; close some"
     )]
     TooManyConnections,
@@ -106,13 +106,14 @@ impl LockApi {
         let instance = Arc::new(Instance::new(task)?);
         let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
         callers.retain(|caller| caller.strong_count() > 0);
-        let mut of_tenant = 0;
-        let mut of_attempt = 0;
-        for caller in callers.iter().filter_map(Weak::upgrade) {
-            of_tenant += usize::from(caller.task.tenant == instance.task.tenant);
-            of_attempt += usize::from(caller.task.attempt == instance.task.attempt);
-        }
-        if of_tenant >= CONNECTIONS_PER_TENANT_MAX || of_attempt >= CONNECTIONS_PER_ATTEMPT_MAX {
+
+        let open: Vec<Arc<Instance>> = callers.iter().filter_map(Weak::upgrade).collect();
+        let of_attempt = open.iter().filter(|caller| caller.task.attempt == instance.task.attempt).count();
+        let owners = open.iter().map(|caller| berth_shares::name_in(&caller.task.tenant));
+        let tenant = berth_shares::name_in(&instance.task.tenant);
+        if of_attempt >= CONNECTIONS_PER_ATTEMPT_MAX
+            || !berth_shares::has_room(tenant, owners, CONNECTIONS_PER_TENANT_MAX)
+        {
             return Err(Error::TooManyConnections);
         }
         callers.push(Arc::downgrade(&instance));

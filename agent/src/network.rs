@@ -38,7 +38,9 @@ use tokio::time::{sleep, timeout};
 use crate::locks::Location;
 use checks::Findings;
 use host_ports::HostPorts;
+pub(crate) use hosts::DIR as HOSTS_DIR;
 use hosts::{HostsFile, HostsFiles};
+pub(crate) use process::DIR as PROXY_DIR;
 pub use process::PEER_PORT;
 use process::ProxyProcess;
 pub(crate) use routes::Routes;
@@ -162,10 +164,7 @@ impl ServiceNetwork {
     /// Starts following the routes. Call this after the executors have recovered their tasks, and before they
     /// start new ones. The proxy's saved routes apply until the servers send theirs.
     pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
-        let saved = self.client.table().unwrap_or_default();
-        let services = saved.services.into_iter().map(|service| service.tenant);
-        let tenants: BTreeSet<String> =
-            services.chain(saved.instances.into_iter().map(|instance| instance.tenant)).collect();
+        let tenants = self.client.table().unwrap_or_default().tenants();
         let recovered: BTreeSet<AttemptHandle> =
             lock(&self.state).tasks.values().map(|task| task.attempt).collect();
         lock(&self.state).tenants.clone_from(&tenants);

@@ -1,7 +1,10 @@
 //! Messages between the agent and the leader, as plain Rust types. [`wire`] converts them to and from
 //! protobuf, and [`fence`] rejects messages from a stale leader.
 
+use std::collections::BTreeSet;
+
 pub use berth_proto::agent::ServerAddress;
+use berth_types::assignment::TenantKey;
 use berth_types::command::AttemptReport;
 use berth_types::id::{AttemptHandle, ClusterId, EntryId, JournalId, NodeEpoch};
 use berth_types::model::{HealthStatus, NodeFacts};
@@ -42,6 +45,8 @@ pub enum FromAgent {
     FactsChanged(Box<NodeFacts>),
     /// The current health of some attempts of services.
     Health(Vec<(AttemptHandle, HealthStatus)>),
+    /// Nothing is left of the tenants of [`LeaderMessage::EraseTenants`].
+    TenantsErased { through: u64 },
 }
 
 /// The handshake that opens a session.
@@ -127,6 +132,12 @@ pub enum LeaderMessage {
     },
     /// All reports up to this sequence number are committed to the Raft log.
     ReportsAck { up_to: u64 },
+    /// Deletes all data of these tenants. The leader repeats the message until the agent has confirmed it.
+    EraseTenants {
+        tenants: BTreeSet<TenantKey>,
+        /// The number of the last of these erasures.
+        through: u64,
+    },
 }
 
 /// One generation of the node's desired state, or one part of it.

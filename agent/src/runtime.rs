@@ -268,6 +268,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         found.extend(executor.recover(kinds.iter().flat_map(|kind| opened.launches(*kind)).collect()));
         inspectors.extend(kinds.iter().filter_map(|kind| Some((*kind, executor.inspector()?))));
     }
+    let erasers = deps.executors.iter().filter_map(|executor| executor.eraser()).collect();
     let monitors = Monitors::spawn(inspectors.clone(), config.network.clone(), handle.clone(), tasks);
     if let Some(network) = &config.network {
         network.start(tasks);
@@ -294,6 +295,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         contact,
         run_dirs,
         quotas: Arc::new(Mutex::new(quotas)),
+        erasers,
         upload_channel,
         server_file: ServerFile::spawn(config.keys.as_deref().map(Credentials::dir), tasks),
         renewer: Renewer::new(config.keys.clone(), &deps.registry),

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_executors::executor::{
-    AttemptResult, Event, Executor, Health, ImageFailure, ImageResolver, Kind, Launch, Recovered,
+    AttemptResult, Eraser, Event, Executor, Health, ImageFailure, ImageResolver, Kind, Launch, Recovered,
     Registration,
 };
 use berth_executors::inspect::Inspector;
@@ -288,11 +288,12 @@ impl Stager {
     }
 
     fn slots_of(&self, tenant: &str) -> Arc<Semaphore> {
+        let group = berth_shares::holder(tenant);
         let mut all = lock(&self.slots);
         all.retain(|_, slots| slots.strong_count() > 0);
-        all.get(tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
+        all.get(group).and_then(Weak::upgrade).unwrap_or_else(|| {
             let slots = Arc::new(Semaphore::new(SLOTS_PER_TENANT as usize));
-            all.insert(tenant.to_owned(), Arc::downgrade(&slots));
+            all.insert(group.to_owned(), Arc::downgrade(&slots));
             slots
         })
     }
@@ -377,6 +378,10 @@ impl Executor for StagedExecutor {
 
     fn self_test(&mut self) -> Result<(), String> {
         lock(&self.inner).self_test()
+    }
+
+    fn eraser(&self) -> Option<Arc<dyn Eraser>> {
+        lock(&self.inner).eraser()
     }
 
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {

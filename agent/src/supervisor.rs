@@ -28,6 +28,7 @@ use crate::clock::{BootTime, Now};
 use crate::effect::{Effect, EffectResult, Forgotten};
 use crate::protocol::{FromAgent, HighestFence, RefusalCode, ToAgent};
 use attempts::Attempts;
+use erasure::Erasures;
 use health::NodeHealth;
 use orphans::Orphans;
 use readiness::Readiness;
@@ -37,6 +38,7 @@ use session::{Session, Step};
 pub mod attempts;
 mod disconnect;
 mod disk_quota;
+mod erasure;
 pub(crate) mod handle;
 pub mod health;
 mod interface;
@@ -84,6 +86,7 @@ pub struct Supervisor {
     sessions: u64,
     rejected: u64,
     started: u64,
+    erasures: Erasures,
     orphans: Orphans,
     health: NodeHealth,
     /// The problem that the last host inspection found, if any.
@@ -140,6 +143,10 @@ impl Supervisor {
                 let at = now.wall + REMOVE_RETRY_DELAY;
                 self.attempts.insert_forgotten(attempt, Forgotten { at, failed: false, ..forgotten });
             }
+            Input::EffectResult(EffectResult::JournalPurged(result)) => {
+                self.on_journal_purged(result, &mut out)
+            }
+            Input::FilesErased(result) => self.on_files_erased(result, now.boot, &mut out),
             Input::Health(attempt, status) => self.on_health(attempt, status, now.boot, &mut out),
             Input::Facts(facts) => {
                 self.host_problem = facts.unhealthy.clone();

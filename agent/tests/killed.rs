@@ -371,7 +371,7 @@ impl Agent {
                     Output::Send { .. } | Output::Welcomed { .. } => {}
                     // A forward clock jump makes the session time out.
                     Output::Close { .. } => assert!(self.clock_offset > Millis(0), "the session was closed"),
-                    Output::StartChecks(_) | Output::StopChecks(_) => {}
+                    Output::StartChecks(_) | Output::StopChecks(_) | Output::EraseFiles(_) => {}
                     Output::Contact(contact) => std::fs::write(&self.contact, contact.encode()).unwrap(),
                     Output::Effect(effect) => {
                         if let Effect::KillOrphan { name, .. } = &effect {

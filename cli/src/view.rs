@@ -3,6 +3,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod control;
+pub(crate) mod erasure;
 pub(crate) mod image;
 pub(crate) mod job;
 pub(crate) mod lineage;

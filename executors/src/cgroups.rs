@@ -1,6 +1,6 @@
 //! Creates, limits and removes cgroups. See cgroups(7).
 //!
-//! Tasks run in `<root>/attempts/<slot name>`, or one level deeper (see `tenants`), and their shims in
+//! Tasks run in `<root>/attempts/<slot name>`, or deeper (see `tenants`), and their shims in
 //! `<root>/shims`. Reading, freezing and killing cgroups is in [`berth_shim::cgroup`], because shims need it too.
 //!
 //! With cgroup v2, a task has one cgroup. With v1, it has one per controller hierarchy. Hybrid hosts add one

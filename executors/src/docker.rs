@@ -41,7 +41,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::devices::Devices;
 use crate::discovery;
-use crate::executor::{EventSink, Executor, Health, Kind, Launch, Recovered, Registration};
+use crate::executor::{Eraser, EventSink, Executor, Health, Kind, Launch, Recovered, Registration};
 use crate::inspect::Inspector;
 use crate::networks::Firewall;
 use crate::policy::Policy;
@@ -66,6 +66,7 @@ mod attempt;
 mod container;
 mod disconnect;
 mod engine;
+mod erasure;
 mod handle;
 mod images;
 mod inspect;
@@ -199,6 +200,10 @@ impl Executor for DockerExecutor {
 
     fn health(&self) -> Health {
         self.health.borrow().clone()
+    }
+
+    fn eraser(&self) -> Option<Arc<dyn Eraser>> {
+        Some(Arc::new(self.handle()))
     }
 
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {

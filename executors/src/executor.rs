@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 
 use berth_shim::record::{DisconnectSpec, StopSpec};
+use berth_types::assignment::TenantKey;
 use berth_types::id::{AttemptHandle, ClusterId, NodeEpoch};
 use berth_types::job_spec::{StopOptions, StopScope, StopSignal};
 use berth_types::model::{ContainerRuntime, Progress, UserIds};
@@ -221,6 +222,12 @@ pub trait ImageResolver: Debug + Send + Sync {
     fn pull(&self, launch: Launch) -> BoxFuture<'static, Result<(), ImageFailure>>;
 }
 
+/// Deletes what tenants have left outside the agent's directories.
+pub trait Eraser: Debug + Send + Sync {
+    /// Erases tenants that have no attempts left. It can be repeated, and an error describes what remains.
+    fn erase(&self, tenants: BTreeSet<TenantKey>) -> BoxFuture<'static, Result<(), String>>;
+}
+
 /// Starts and stops attempts on this host, and recovers them after a restart.
 ///
 /// No method blocks for longer than a local file operation. Slow work runs in the background and reports an
@@ -257,6 +264,11 @@ pub trait Executor: Send {
 
     /// Returns the resolver for this executor's images. Without one, images are not pinned to a digest.
     fn image_resolver(&self) -> Option<Arc<dyn ImageResolver>> {
+        None
+    }
+
+    /// Returns the eraser, if this executor stores data outside the agent's directories.
+    fn eraser(&self) -> Option<Arc<dyn Eraser>> {
         None
     }
 

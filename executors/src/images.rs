@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::executor::{Launch, Program};
 use crate::secrets::SecretError;
-pub use cache::{CacheEntry, cache_entries};
+pub use cache::{CacheEntry, cache_entries, release_cache_entry};
 
 pub(crate) mod access;
 mod cache;
@@ -116,7 +116,7 @@ pub(crate) fn reference_of(launch: &Launch) -> Result<Reference, Error> {
     Ok(image.parse()?)
 }
 
-/// Limits how many of a tenant's attempts do the same thing at once. No tenant waits for another.
+/// Limits how many of a tenant's attempts do the same thing at once. No tenant waits for one outside its group.
 #[derive(Debug, Default)]
 pub(crate) struct TenantLimits(InUse<(String, String), Semaphore>);
 
@@ -125,6 +125,24 @@ impl TenantLimits {
     pub(crate) async fn acquire(&self, tenant: &str, activity: &str, limit: usize) -> OwnedSemaphorePermit {
         let semaphore = self.0.get_or_insert((tenant.to_owned(), activity.to_owned()), Semaphore::new(limit));
         semaphore.acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    /// Like [`TenantLimits::acquire`], where the tenant's group has `limit` permits, and each member a part of those.
+    pub(crate) async fn acquire_share(
+        &self,
+        tenant: &str,
+        activity: &str,
+        limit: usize,
+    ) -> Vec<OwnedSemaphorePermit> {
+        let mut limits =
+            Vec::from_iter(berth_shares::fixed_limits(berth_shares::name_in(tenant), limit as u64));
+
+        // The innermost comes first, so that a member's backlog holds none of its siblings' permits.
+        let mut permits = Vec::new();
+        while let Some((group, part)) = limits.pop() {
+            permits.push(self.acquire(group, activity, usize::try_from(part).unwrap_or(limit)).await);
+        }
+        permits
     }
 }
 

@@ -17,7 +17,9 @@ use futures_util::future::BoxFuture;
 
 use crate::docker::{self, DockerExecutor};
 use crate::exec::{self, ExecExecutor};
-use crate::executor::{EventSink, Executor, Health, ImageResolver, Kind, Launch, Recovered, Registration};
+use crate::executor::{
+    Eraser, EventSink, Executor, Health, ImageResolver, Kind, Launch, Recovered, Registration,
+};
 use crate::inspect::{AttemptRef, ExecChannels, ExecSpec, Inspector};
 use resolver::{Prepared, Resolver};
 
@@ -114,6 +116,10 @@ impl Executor for Runtimes {
 
     fn self_test(&mut self) -> Result<(), String> {
         self.sandbox.self_test()
+    }
+
+    fn eraser(&self) -> Option<Arc<dyn Eraser>> {
+        self.engine.as_ref()?.eraser()
     }
 
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {

@@ -38,7 +38,7 @@ pub(crate) fn open(
 ) -> Result<PathBuf, Error> {
     let dir = root.join(&volume.dir).join(FILES);
     let name = model::Volume::parse_dir_name(&volume.dir)
-        .map_or_else(|| volume.dir.clone(), |(tenant, name, _)| format!("{tenant}/{name}"));
+        .map_or_else(|| volume.dir.clone(), |dir| format!("{}/{}", dir.tenant, dir.name));
     let result =
         if volume.exists { dir.metadata().map(drop) } else { create(root, &dir, launch, image_user) };
     match result {

@@ -81,7 +81,7 @@ fn can_see_job(scope: &Scope, state: &State, job: JobHandle) -> bool {
 /// Whether a tenant is in this scope. A deleted tenant is not, because a new one may reuse its name.
 fn can_see_tenant(scope: &Scope, state: &State, tenant: TenantHandle) -> bool {
     let tenant = state.tenant(tenant);
-    *scope == Scope::Everything || (!tenant.deleted && scope.includes(&tenant.name))
+    *scope == Scope::Everything || (!tenant.is_deleted() && scope.includes(&tenant.name))
 }
 
 /// The tenants whose jobs a caller with this scope may run.

@@ -41,7 +41,7 @@ pub use epoch::{EpochLayer, EpochService};
 pub(crate) use grant::check_role;
 pub use grant::{Grant, authorize};
 pub use identify::{AllowAll, AuthError, Authenticator, Identify};
-pub(crate) use identify::{check_token, keep_state_fresh};
+pub(crate) use identify::{check_token, find_valid_token, keep_state_fresh};
 pub use leader_proxy::{LeaderProxy, LeaderProxyLayer};
 pub use listener::Peer;
 pub use methods::METHODS;
@@ -162,9 +162,9 @@ pub enum Action {
     Read,
     /// Submit, stop or cancel work, or do anything else that can reveal a secret.
     Submit,
-    /// Grant or revoke access to a tenant.
+    /// Grant or revoke access to a tenant, or change its descendants.
     Manage,
-    /// Change tenants, nodes or members.
+    /// Change nodes, members or the cluster's settings.
     Operate,
     /// Act as the agent of a node.
     Serve,

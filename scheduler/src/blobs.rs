@@ -126,6 +126,12 @@ impl BlobStore {
         if hash == view.state.tables().blobs().hash() { view.applied.index } else { index }
     }
 
+    /// Durably deletes this member's files of deleted tenants, unless the state still has their records.
+    pub(crate) async fn erase(&self) -> io::Result<()> {
+        let replica = Arc::clone(&self.replica);
+        tokio::task::spawn_blocking(move || replica.erase()).await?
+    }
+
     /// Serves another member's request.
     pub(crate) async fn serve(&self, request: BlobRequest) -> Result<BlobReply, Error> {
         self.replica.serve(request).await

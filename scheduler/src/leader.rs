@@ -36,7 +36,7 @@ use berth_state::State;
 use berth_types::command::event::{EventId, StateEvent};
 use berth_types::command::{Command, NodeReport, Registration};
 use berth_types::id::{ClusterId, JobHandle, NodeHandle, SessionId};
-use berth_types::model::NodeState;
+use berth_types::model::{DataHost, NodeState};
 use berth_types::time::{Millis, Timestamp};
 use prost::bytes::Bytes;
 
@@ -111,6 +111,7 @@ enum Purpose {
     Registration(ConnectionId),
     /// An agent's reports, retained for a retry if the log is busy.
     Reports(ConnectionId, Box<NodeReport>),
+    ErasureConfirmation,
 }
 
 #[derive(Debug)]
@@ -368,8 +369,10 @@ impl Leader {
             Action::Nothing => {}
             Action::Send(message) => self.send(connection, message),
             Action::Acknowledge { boot_ms, hold_ms } => {
-                self.acknowledge(connection, boot_ms, Millis(hold_ms))
+                self.acknowledge(connection, boot_ms, Millis(hold_ms));
+                self.send_erasures(connection);
             }
+            Action::ConfirmErasures { node, through } => self.confirm_erasures(node, through),
             Action::Register(registration) => self.propose_registration(connection, *registration),
             Action::Welcome => self.welcome(connection),
             Action::SendDesiredState(parts) => {
@@ -486,6 +489,27 @@ impl Leader {
             idle_delay_ms: rest_ms,
         };
         self.send(connection, agent::to_agent::Message::HeartbeatAck(ack));
+    }
+
+    /// Tells an agent which tenants to erase. This is repeated with every heartbeat until the node has confirmed them.
+    fn send_erasures(&mut self, connection: ConnectionId) {
+        let Some(session) = self.sessions.get(&connection) else { return };
+        if let Some(erasures) = session.pending_erasures(&self.view) {
+            self.send(connection, agent::to_agent::Message::EraseTenants(erasures));
+        }
+    }
+
+    fn confirm_erasures(&mut self, node: NodeHandle, through: u64) {
+        let state = &self.view.state;
+        let Some(record) = state.tables().nodes().get(node) else { return };
+
+        let host = DataHost::Node(node);
+        if through <= state.confirmed_erasures(host) || through > state.last_erasure() {
+            return;
+        }
+
+        let proposer = Proposer::Agent(record.name.clone());
+        self.propose(Purpose::ErasureConfirmation, Command::ConfirmErasures { host, through }, proposer);
     }
 
     /// Returns the time left in the maintenance window, or 0 if there is none.

@@ -4,7 +4,7 @@
 //! ```text
 //!   server                                          starts and stops everything below
 //!   api                                             gRPC services
-//!   autoscaler ──> notifier    config ──> recovery    standby
+//!   autoscaler ──> notifier    config ──> recovery    standby    erasure
 //!   leader    logs, metrics ──> auth    health    blobs
 //!   raft_log ──> clock                              proposals, the state machine, views of the state
 //! ```
@@ -16,6 +16,7 @@ pub mod autoscaler;
 pub mod blobs;
 pub mod clock;
 pub mod config;
+mod erasure;
 pub mod health;
 pub mod leader;
 pub mod logs;

@@ -13,8 +13,10 @@ mod intake;
 mod replication;
 mod searcher;
 pub mod segments;
+pub(crate) mod tenant;
 mod writer;
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -31,7 +33,7 @@ use crate::raft_log::Log;
 use intake::Intake;
 use searcher::Searcher;
 use segments::SegmentSource;
-use writer::Writer;
+use writer::{Writer, WriterHandle};
 
 /// The subdirectory of the data directory that holds the log segments.
 pub const DIR: &str = "task-logs";
@@ -67,12 +69,19 @@ pub struct TaskLogs {
     pub(crate) segment_source: SegmentSource,
     pub(crate) intake: Arc<Intake>,
     pub(crate) searcher: Arc<Searcher>,
+    writer: WriterHandle,
     /// Number of log bytes on another server that have not been replicated to this one yet.
     unreplicated: Gauge,
     failing: Gauge,
 }
 
 impl TaskLogs {
+    /// Deletes the lines of all deleted tenants from this server's segments and index.
+    pub(crate) async fn erase(&self) -> io::Result<()> {
+        self.writer.erase().await?;
+        self.searcher.purge().await
+    }
+
     /// Returns the reason why this server may be missing lines, if any.
     pub(crate) fn lag_reason(&self) -> Option<&'static str> {
         let failing = (self.failing.get() > 0).then_some("currently cannot store logs");
@@ -119,8 +128,9 @@ impl OpenedLogStore {
             segment_source,
             unreplicated,
             failing,
-            intake: Arc::new(Intake::new(handle, vault, config.rate, &metrics)),
+            intake: Arc::new(Intake::new(handle.clone(), vault, config.rate, &metrics)),
             searcher,
+            writer: handle,
         }
     }
 }

@@ -1,5 +1,7 @@
 //! The server's Prometheus metrics. They are read from their sources at each scrape of `/metrics`.
 
+mod tenants;
+
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -175,6 +177,7 @@ impl Collector for SchedulerCollector {
         gauge(e, "node_certificate_expiry_timestamp_seconds", help, first_node_expiry(&view.state))?;
         capacity(e, &view.state)?;
         shares(e, &view.state)?;
+        tenants::encode(e, &view.state)?;
         let help = "Time from run creation to the first placement of a task without dependencies, in seconds";
         seconds(e, "scheduling_lag_seconds", help, &self.lag)
     }

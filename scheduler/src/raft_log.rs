@@ -492,7 +492,8 @@ impl Log {
     ) -> Result<(), Box<ErrorDetail>> {
         let tenant = state.job(job).tenant;
         let top = state.index().quotas.top(tenant);
-        self.rate_limiter.admit_kv(top, tenant, job, call, bytes, std::time::Instant::now()).map_err(|wait| {
+        let user = crate::shared_rate::user_under(state, top, tenant);
+        self.rate_limiter.admit_kv(top, user, job, call, bytes, std::time::Instant::now()).map_err(|wait| {
             let name = &state.job(job).name;
             let wait_ms = u64::try_from(wait.as_millis() + 1).unwrap_or(u64::MAX);
             let message = format!(

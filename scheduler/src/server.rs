@@ -39,6 +39,7 @@ use crate::auth::{
 use crate::autoscaler::Autoscaler;
 use crate::blobs::{self, BlobStore};
 use crate::config::{self, Bootstrap, Config};
+use crate::erasure::Eraser;
 use crate::health::clock_skew::ClockSkewMonitor;
 use crate::health::disk::DiskMonitor;
 use crate::health::state_hash::{self, StateHashCheck};
@@ -281,6 +282,9 @@ impl Server {
         let exec_broker = ExecBroker::new(hub.clone());
         let (sampler, usage) = Sampler::new(log.clone(), exec_broker.clone());
         tasks.spawn_until_stop("usage-sampler", OnFailure::Log, sampler.run());
+        let task_logs = logs.start(&log, vault.clone(), registry, &tasks);
+        let eraser = Eraser::new(log.clone(), task_logs.clone(), blobs.clone());
+        tasks.spawn_until_stop("erasure", OnFailure::StopProcess, eraser.run());
         let promotion = CancellationToken::new();
         let subsystems = Subsystems {
             log: log.clone(),
@@ -297,7 +301,7 @@ impl Server {
             backup_alarm,
             insecure: config.insecure,
             keys: keys.clone(),
-            task_logs: logs.start(&log, vault.clone(), registry, &tasks),
+            task_logs,
             vault,
             mixed,
             connections,

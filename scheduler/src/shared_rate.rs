@@ -39,7 +39,7 @@ impl RateLimit {
 }
 
 /// The usage of one limit. Times are since any fixed point on a monotonic clock. In each method, `user` is the descendant
-/// that does the work, or `None` for the tenant that has the limit.
+/// that does the work, followed by its ancestors below the tenant that has the limit. It is empty for that tenant.
 #[derive(Debug, Default)]
 pub(crate) struct SharedRate {
     /// The time up to which the sustained rate has been used.
@@ -53,22 +53,25 @@ impl SharedRate {
     pub(crate) fn delay(
         &self,
         limit: RateLimit,
-        user: Option<TenantHandle>,
+        user: &[TenantHandle],
         units: u64,
         now: Duration,
     ) -> Duration {
-        let reserved = self.recent(limit, user, now).div_f64(DESCENDANT_FACTOR);
+        // Each level counts half as much as the one above it, so a subtree gains nothing by spreading its work.
+        let recent =
+            user.iter().fold(Duration::ZERO, |below, tenant| below / 2 + self.recent(limit, *tenant, now));
+        let reserved = recent.div_f64(DESCENDANT_FACTOR);
         let needed = limit.time_for(units);
         // The reserve must not rule out a request that fits the burst.
         let reserved = reserved.min(limit.window().saturating_sub(needed));
         (self.paid_until.saturating_sub(now) + needed + reserved).saturating_sub(limit.window())
     }
 
-    pub(crate) fn charge(&mut self, limit: RateLimit, user: Option<TenantHandle>, units: u64, now: Duration) {
+    pub(crate) fn charge(&mut self, limit: RateLimit, user: &[TenantHandle], units: u64, now: Duration) {
         let used = limit.time_for(units);
         self.paid_until = self.paid_until.max(now) + used;
-        if let Some(tenant) = user {
-            self.recent.insert(tenant, (self.recent(limit, user, now) + used, now));
+        for &tenant in user {
+            self.recent.insert(tenant, (self.recent(limit, tenant, now) + used, now));
         }
     }
 
@@ -77,17 +80,16 @@ impl SharedRate {
         self.paid_until <= now
     }
 
-    fn recent(&self, limit: RateLimit, user: Option<TenantHandle>, now: Duration) -> Duration {
-        let Some((used, at)) = user.and_then(|tenant| self.recent.get(&tenant)) else {
-            return Duration::ZERO;
-        };
+    fn recent(&self, limit: RateLimit, tenant: TenantHandle, now: Duration) -> Duration {
+        let Some((used, at)) = self.recent.get(&tenant) else { return Duration::ZERO };
         used.mul_f64((-now.saturating_sub(*at).div_duration_f64(limit.window())).exp())
     }
 }
 
 /// Returns the `user` that stands for `tenant` in the rate of `owner`, which is the tenant itself or one of its ancestors.
-pub(crate) fn user_under(owner: TenantHandle, tenant: TenantHandle) -> Option<TenantHandle> {
-    (tenant != owner).then_some(tenant)
+pub(crate) fn user_under(state: &State, owner: TenantHandle, tenant: TenantHandle) -> Vec<TenantHandle> {
+    let path = state.index().quotas.path(tenant).map(|(ancestor, _)| ancestor);
+    path.take_while(|ancestor| *ancestor != owner).collect()
 }
 
 /// Each top-level tenant's limit on one kind of the leader's work. Its cost is known only afterwards, so it can overdraw
@@ -107,20 +109,21 @@ struct Tree {
 }
 
 impl Tree {
-    fn recent(&self, limit: RateLimit, user: Option<TenantHandle>, now: Duration) -> Duration {
-        self.rate.recent(limit, user, now) + self.reserve.recent(limit, user, now)
+    fn recent(&self, limit: RateLimit, tenant: TenantHandle, now: Duration) -> Duration {
+        self.rate.recent(limit, tenant, now) + self.reserve.recent(limit, tenant, now)
     }
 
-    fn is_quiet(&self, limit: RateLimit, user: Option<TenantHandle>, now: Duration) -> bool {
-        user.is_some() && self.recent(limit, user, now) < limit.window().mul_f64(QUIET_PART)
+    fn is_quiet(&self, limit: RateLimit, user: &[TenantHandle], now: Duration) -> bool {
+        user.first()
+            .is_some_and(|tenant| self.recent(limit, *tenant, now) < limit.window().mul_f64(QUIET_PART))
     }
 
-    fn is_over(&self, limit: RateLimit, user: Option<TenantHandle>, now: Duration) -> bool {
+    fn is_over(&self, limit: RateLimit, user: &[TenantHandle], now: Duration) -> bool {
         let has_room = |rate: &SharedRate| rate.delay(limit, user, 0, now).is_zero();
         !(has_room(&self.rate) || (self.is_quiet(limit, user, now) && has_room(&self.reserve)))
     }
 
-    fn charge(&mut self, limit: RateLimit, user: Option<TenantHandle>, units: u64, now: Duration) {
+    fn charge(&mut self, limit: RateLimit, user: &[TenantHandle], units: u64, now: Duration) {
         let uses_reserve = self.is_quiet(limit, user, now) && !self.rate.delay(limit, user, 0, now).is_zero();
         let rate = if uses_reserve { &mut self.reserve } else { &mut self.rate };
         rate.charge(limit, user, units, now);
@@ -135,18 +138,25 @@ impl WorkShares {
     /// Returns true if a tenant's work must wait.
     pub(crate) fn is_over(&self, state: &State, tenant: TenantHandle, now: Millis) -> bool {
         let top = state.index().quotas.top(tenant);
-        self.trees.get(&top).is_some_and(|tree| tree.is_over(self.limit, user_under(top, tenant), now.into()))
+        self.trees
+            .get(&top)
+            .is_some_and(|tree| tree.is_over(self.limit, &user_under(state, top, tenant), now.into()))
     }
 
     pub(crate) fn charge(&mut self, state: &State, tenant: TenantHandle, units: u64, now: Millis) {
         let top = state.index().quotas.top(tenant);
-        self.trees.entry(top).or_default().charge(self.limit, user_under(top, tenant), units, now.into());
+        self.trees.entry(top).or_default().charge(
+            self.limit,
+            &user_under(state, top, tenant),
+            units,
+            now.into(),
+        );
     }
 
     /// Returns a key that sorts first the tenants that have used the least, as part of their tree and then on their own.
     pub(crate) fn usage(&self, state: &State, tenant: TenantHandle, now: Millis) -> impl Ord + use<> {
         let tree = self.trees.get(&state.index().quotas.top(tenant));
-        tree.map(|tree| (tree.rate.paid_until, tree.recent(self.limit, Some(tenant), now.into())))
+        tree.map(|tree| (tree.rate.paid_until, tree.recent(self.limit, tenant, now.into())))
     }
 }
 
@@ -161,9 +171,9 @@ mod tests {
     fn compete(greedy: u32) -> (Vec<usize>, u32) {
         let mut rate = SharedRate::default();
         let mut take = |tenant, now| {
-            let is_admitted = rate.delay(LIMIT, Some(TenantHandle(tenant)), 1, now).is_zero();
+            let is_admitted = rate.delay(LIMIT, &[TenantHandle(tenant)], 1, now).is_zero();
             if is_admitted {
-                rate.charge(LIMIT, Some(TenantHandle(tenant)), 1, now);
+                rate.charge(LIMIT, &[TenantHandle(tenant)], 1, now);
             }
             is_admitted
         };
@@ -193,9 +203,9 @@ mod tests {
     fn overdraw(greedy: u32) -> (u64, u32) {
         let mut tree = Tree::default();
         let mut take = |tenant, units, now| {
-            let is_admitted = !tree.is_over(LIMIT, Some(TenantHandle(tenant)), now);
+            let is_admitted = !tree.is_over(LIMIT, &[TenantHandle(tenant)], now);
             if is_admitted {
-                tree.charge(LIMIT, Some(TenantHandle(tenant)), units, now);
+                tree.charge(LIMIT, &[TenantHandle(tenant)], units, now);
             }
             is_admitted
         };
@@ -215,5 +225,18 @@ mod tests {
         }
         let (taken, _) = overdraw(200);
         assert!(taken < 2 * 610 * u64::from(LIMIT.per_second), "{taken}");
+    }
+
+    #[test]
+    fn grandchildren_leave_a_part_of_the_burst_to_the_sibling_of_their_parent() {
+        let mut rate = SharedRate::default();
+        for child in 2..100 {
+            let user = [TenantHandle(child), TenantHandle(1)];
+            while rate.delay(LIMIT, &user, 1, Duration::ZERO).is_zero() {
+                rate.charge(LIMIT, &user, 1, Duration::ZERO);
+            }
+        }
+
+        assert!(rate.delay(LIMIT, &[TenantHandle(0)], 600, Duration::ZERO).is_zero());
     }
 }

@@ -37,7 +37,7 @@ usage: cargo xtask COMMAND
   guest [--test NAME | PROGRAM] [ARG..]
                              run the cgroup v2 tests, another test target or PROGRAM in a QEMU guest
   sim [--seeds N] [--seed S] [--seconds T] [--scenario NAME] [--verbose 1]
-                             run the simulator; NAME is any, agent-churn, schedule-churn, standby, wrong-clocks,
+                             run the simulator; NAME is any, agent-churn, erasure, schedule-churn, standby, wrong-clocks,
                              slow-disks, services, outages, pipelines, restore, transient or lying-disks;
                              --verbose prints every event
   sim --explore SECONDS      run random seeds of all scenarios for that long, and print each one

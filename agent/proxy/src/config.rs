@@ -7,6 +7,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::table::is_granted;
+
 /// The default of [`Config::connections_per_tenant`].
 pub const CONNECTIONS_PER_TENANT: usize = 4_096;
 
@@ -48,10 +50,9 @@ pub struct PortGrant {
 impl Config {
     /// Returns whether this node publishes a port for a tenant.
     pub(crate) fn publishes(&self, port: u16, tenant: &str) -> bool {
-        self.publish_ports.iter().any(|grant| {
-            grant.ports.contains(&port)
-                && grant.tenants.as_ref().is_none_or(|tenants| tenants.contains(tenant))
-        })
+        self.publish_ports
+            .iter()
+            .any(|grant| grant.ports.contains(&port) && is_granted(grant.tenants.as_ref(), tenant))
     }
 
     /// Returns the arguments with which the `berth` program runs this proxy.

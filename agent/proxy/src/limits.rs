@@ -156,13 +156,19 @@ impl Limits {
 
     /// A tenant may not hold more connections than remain free, so the heaviest users are refused first.
     fn admit_within(&self, tenant: &str, origin: Origin, shares: Vec<Share>) -> Option<Permit> {
+        let tenant = berth_shares::name_in(tenant);
         // A leader that cannot renew its lock is killed, and these connections hold little memory.
         if origin != Origin::Builtin && self.suspended.load().contains(tenant) {
             return None;
         }
         let mut open = lock(&self.open);
         let free = self.total.saturating_sub(open.values().map(|usage| usage.all.get()).sum());
-        let held = |origin| open.get(&(tenant.to_owned(), origin)).map_or(0, |usage| usage.all.get());
+        let all = &*open;
+        let counts = move |origin: Origin| {
+            let of_origin = all.iter().filter(move |((_, other), _)| *other == origin);
+            of_origin.map(|((tenant, _), usage)| (tenant.as_str(), usage.all.get()))
+        };
+        let held = |origin| berth_shares::held(berth_shares::holder(tenant), counts(origin));
         let must_stay_free = match origin {
             // Anyone can connect to the published ports of all tenants, so they never get the last third.
             Origin::Published => held(origin) + self.total / 3,
@@ -170,8 +176,9 @@ impl Limits {
             Origin::Builtin => held(origin),
         };
         // Each further connection both takes a free one and adds one to those that must stay free.
-        let room =
-            free.saturating_sub(must_stay_free).div_ceil(2).min(self.per_tenant.saturating_sub(held(origin)));
+        let room = berth_shares::room(tenant, counts(origin), |held| {
+            free.saturating_sub(must_stay_free).div_ceil(2).min(self.per_tenant.saturating_sub(held))
+        });
         let usage = open.entry((tenant.to_owned(), origin)).or_default();
         let is_full = |share: &Share| {
             usage.shares.get(share).map_or(0, Gauge::get) >= room.saturating_mul(share.factor())
@@ -262,5 +269,14 @@ mod tests {
             assert!(limits.admit("new", flooded).is_none());
             assert!(limits.admit("0", spared).is_some());
         }
+    }
+
+    #[test]
+    fn children_share_the_limit_of_the_tenant_after_which_they_are_named() {
+        let limits = Limits { per_tenant: 16, total: 400, ..Limits::new(16, u64::MAX) };
+        let held = ["a--x.2", "a--y.3", "a.1", "b.4"]
+            .map(|tenant| Vec::from_iter(std::iter::from_fn(|| limits.admit(tenant, Origin::Task))));
+
+        assert_eq!(held.map(|permits| permits.len()), [12, 3, 1, 16]);
     }
 }

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use berth_shares::Usage;
 use rustix::fs::fstat;
 use rustix::net::connect_unspec;
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
@@ -140,7 +141,10 @@ fn measure(proxy: &Proxy) -> BTreeMap<String, Vec<Queue>> {
             })
         };
         if let Some((tenant, socket)) = owner {
-            queues.entry(tenant).or_default().push(Queue { bytes, socket });
+            queues
+                .entry(berth_shares::name_in(&tenant).to_owned())
+                .or_default()
+                .push(Queue { bytes, socket });
         }
     }
     queues
@@ -178,32 +182,43 @@ struct Excess {
     suspended: BTreeSet<String>,
 }
 
-/// Takes the longest queue from the tenant that holds the most, until no tenant holds more than remains free.
-fn find_excess(queues: BTreeMap<String, Vec<Queue>>, capacity: u64) -> Excess {
-    let mut tenants = BTreeMap::new();
+/// Takes the longest queue from the largest member of the largest group of tenants, until no group holds more than
+/// remains free.
+fn find_excess(mut queues: BTreeMap<String, Vec<Queue>>, capacity: u64) -> Excess {
+    let mut usage = Usage::default();
+    let mut open: BTreeMap<&str, &mut Vec<Queue>> = BTreeMap::new();
     let mut total = 0;
-    for (tenant, mut queues) in queues {
+    for (tenant, queues) in &mut queues {
         let held: u64 = queues.iter().map(|queue| queue.bytes).sum();
         queues.retain(|queue| queue.socket.is_some());
         queues.sort_unstable();
-        tenants.insert((held, tenant), queues);
+        open.insert(tenant.as_str(), queues);
+        usage.add(tenant, held);
         total += held;
     }
+
     let mut excess = Excess::default();
-    while let Some(((held, tenant), mut queues)) = tenants.pop_last()
-        && held > capacity.saturating_sub(total)
+    let mut unused_shares: BTreeMap<&str, u64> = BTreeMap::new();
+    while let Some((of_group, tenant)) = usage.largest()
+        && of_group > capacity.saturating_sub(total)
     {
-        if let Some(Queue { bytes, socket: Some(socket) }) = queues.pop() {
-            excess.victims.push((tenant.clone(), socket));
+        let held = usage.own(tenant);
+        if let Some(Queue { bytes, socket: Some(socket) }) =
+            open.get_mut(tenant).and_then(|queues| queues.pop())
+        {
+            excess.victims.push((tenant.to_owned(), socket));
             // The reset also frees the connection's other socket, which holds at most as much. If it holds less, the
             // next measurement finds the rest.
             let freed = held.min(2 * bytes);
-            tenants.insert((held - freed, tenant), queues);
+            usage.subtract(tenant, freed);
             total -= freed;
         } else {
-            // What it holds beyond its share must not cost other tenants their connections.
-            total -= held.saturating_sub(capacity / 2);
-            excess.suspended.insert(tenant);
+            // What its group holds beyond its share must not cost other tenants their connections.
+            let share = unused_shares.entry(berth_shares::holder(tenant)).or_insert(capacity / 2);
+            total -= held.saturating_sub(*share);
+            *share = share.saturating_sub(held);
+            usage.subtract(tenant, held);
+            excess.suspended.insert(tenant.to_owned());
         }
     }
     excess
@@ -237,5 +252,14 @@ mod tests {
         let excess = find_excess([("evil".to_owned(), closed), ("good".to_owned(), open(&[25]))].into(), 100);
         assert!(excess.victims.is_empty());
         assert_eq!(Vec::from_iter(excess.suspended), ["evil"]);
+    }
+
+    #[test]
+    fn children_count_together_and_the_largest_loses_first() {
+        let queues =
+            [("a--x", 20), ("a--y", 22), ("b", 25)].map(|(name, bytes)| (name.to_owned(), open(&[bytes])));
+        let victims = find_excess(queues.into(), 100).victims;
+
+        assert_eq!(Vec::from_iter(victims.iter().map(|(tenant, _)| tenant.as_str())), ["a--y"]);
     }
 }

@@ -25,7 +25,7 @@ use crate::memory::SocketId;
 use crate::server::Proxy;
 use crate::socket::{self, Stream};
 use crate::source::Source;
-use crate::table::AttemptId;
+use crate::table::{AttemptId, is_granted};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const HELLO_BYTES_MAX: u32 = 4 << 10;
@@ -87,7 +87,7 @@ impl Remote {
     fn may_call(&self, proxy: &Proxy, target: &Target) -> bool {
         let routes = proxy.routes.load();
         let Some(peer) = routes.table.peers.get(&self.node) else { return false };
-        peer.tenants.as_ref().is_none_or(|tenants| tenants.contains(&target.tenant))
+        is_granted(peer.tenants.as_ref(), &target.tenant)
     }
 }
 

@@ -1,4 +1,7 @@
 //! What the agent tells the proxy: the cluster's routes, and the tasks on this node.
+//!
+//! A `tenant` is a name, optionally followed by a dot and an ID. A task reaches only services with the same name and ID.
+//! The operator's grants go by the name alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,6 +20,20 @@ pub struct Table {
     pub peers: BTreeMap<String, Peer>,
     pub services: Vec<Service>,
     pub instances: Vec<Instance>,
+}
+
+impl Table {
+    /// Returns the tenants that have routes.
+    pub fn tenants(&self) -> BTreeSet<String> {
+        let of_services = self.services.iter().map(|service| &service.tenant);
+        of_services.chain(self.instances.iter().map(|instance| &instance.tenant)).cloned().collect()
+    }
+}
+
+/// Returns true if a grant covers `tenant`. `None` stands for all tenants.
+pub(crate) fn is_granted(names: Option<&BTreeSet<String>>, tenant: &str) -> bool {
+    let name = berth_shares::name_in(tenant);
+    names.is_none_or(|names| names.contains(name))
 }
 
 /// The proxy of another node.
@@ -124,5 +141,17 @@ pub struct TaskHealth {
 impl Task {
     pub(crate) fn is_unready(&self) -> bool {
         !self.ports.is_empty() && (self.health.is_ready == Some(false) || !self.health.was_ready)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn grants_go_by_the_name_alone() {
+        let names = BTreeSet::from(["acme".to_owned()]);
+        assert!(is_granted(Some(&names), "acme.0000000000000002"));
+        assert!(!is_granted(Some(&names), "acme2.0000000000000002"));
     }
 }

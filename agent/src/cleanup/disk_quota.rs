@@ -12,7 +12,7 @@ use berth_executors::images::cache_entries;
 use berth_shim::record::{EXIT_FILE, LAUNCH_SPEC_FILE, LaunchSpec, Record};
 use berth_shim::{TASK_DIR, cache};
 use berth_types::id::AttemptHandle;
-use berth_types::model::{Run, Volume};
+use berth_types::model::{Run, Volume, VolumeDir};
 use tokio::task::spawn_blocking;
 
 use super::run_dirs::RunDirs;
@@ -259,7 +259,7 @@ impl DiskQuotas {
         let mut tenants: BTreeMap<Owner, TenantUsage> = BTreeMap::new();
         let volumes = self.data_dir.join(VOLUMES);
         for dir in names_in(&volumes) {
-            let Some((tenant, ..)) = Volume::parse_dir_name(&dir) else { continue };
+            let Some(VolumeDir { tenant, .. }) = Volume::parse_dir_name(&dir) else { continue };
             let bytes = measure::charged_bytes(&volumes.join(&dir), per_file, stop);
             tenants.entry(Owner::Tenant(tenant.to_owned())).or_default().unknown_volumes.push((bytes, dir));
         }
@@ -272,7 +272,7 @@ impl DiskQuotas {
         let uploads = self.data_dir.join(UPLOADS);
         for name in names_in(&uploads) {
             let bytes = measure::charged_bytes(&uploads.join(&name), per_file, stop);
-            match (users.uploads.get(&name), name.rsplit_once('.')) {
+            match (users.uploads.get(&name), name.split_once('.')) {
                 (Some(attempt), _) => charge(*attempt, bytes),
                 (None, Some((tenant, _))) if bytes > 0 => {
                     let usage = tenants.entry(Owner::Tenant(tenant.to_owned())).or_default();
@@ -287,7 +287,7 @@ impl DiskQuotas {
             let bytes = measure::charged_bytes(&venvs.join(&name), per_file, stop);
             if let Some(attempt) = cache_users.get(OsStr::new(&name)) {
                 charge(*attempt, bytes);
-            } else if let Some((tenant, _)) = name.rsplit_once('.') {
+            } else if let Some((tenant, _)) = name.split_once('.') {
                 let usage = tenants.entry(Owner::Tenant(tenant.to_owned())).or_default();
                 usage.finished.push((bytes, Leftover::Venv(name)));
             }
@@ -335,13 +335,19 @@ impl DiskQuotas {
     /// respond.
     fn confirm_volumes(&self, tenants: &mut BTreeMap<Owner, TenantUsage>) -> bool {
         let dirs = tenants.values().flat_map(|usage| &usage.unknown_volumes).map(|(_, dir)| dir.clone());
-        let Some(owners) = self.run_dirs.owners(&dirs.collect::<Vec<_>>()) else { return false };
+        let Some(reply) = self.run_dirs.owners(&dirs.collect::<Vec<_>>()) else { return false };
+
+        let mut ownerless = Vec::new();
         for usage in tenants.values_mut() {
-            let known = usage.unknown_volumes.extract_if(.., |(_, dir)| owners.contains_key(dir));
+            ownerless.extend(
+                usage.unknown_volumes.extract_if(.., |(_, dir)| reply.ownerless_volumes.contains(dir)),
+            );
+            let known = usage.unknown_volumes.extract_if(.., |(_, dir)| reply.owners.contains_key(dir));
             usage.volumes.extend(
-                known.filter_map(|(bytes, dir)| Some((bytes, Volume::parse_dir_name(&dir)?.1.to_owned()))),
+                known.filter_map(|(bytes, dir)| Some((bytes, Volume::parse_dir_name(&dir)?.name.to_owned()))),
             );
         }
+        tenants.entry(Owner::UnknownRuns).or_default().unknown_volumes = ownerless;
         true
     }
 
@@ -365,7 +371,7 @@ impl DiskQuotas {
             .map(|name| measure::charged_bytes(&run_dirs.path().join(name), per_file, stop))
             .collect();
         // Look up the owners after the slow directory walk, so that deletions are based on fresh data.
-        let owners = run_dirs.owners(&names);
+        let owners = run_dirs.owners(&names).map(|reply| reply.owners);
         let used: BTreeMap<_, _> =
             users.owners.values().filter_map(|(tenant, dir)| Some((dir.as_ref()?, tenant))).collect();
         for (name, bytes) in names.into_iter().zip(sizes) {

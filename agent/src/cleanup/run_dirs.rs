@@ -2,7 +2,6 @@
 //!
 //! These directories may be on a hung mount, so no other part of the agent waits for this work.
 
-use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -35,7 +34,7 @@ const NAMES_MAX: usize = 1024;
 const OWNERS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Name of the trash directory for run directories. It is separate from the agent's main trash, because run
 /// directories may be on a different file system than the data directory.
-const TRASH: &str = ".berth-trash";
+pub(super) const TRASH: &str = ".berth-trash";
 
 #[derive(Debug, Clone)]
 pub(crate) struct RunDirs {
@@ -57,16 +56,16 @@ impl RunDirs {
 
     /// Asks the servers who owns the named run directories, blocking the thread. Returns `None` if the
     /// servers do not respond.
-    pub(crate) fn owners(&self, names: &[String]) -> Option<BTreeMap<String, proto::RunDirOwner>> {
-        let mut owners = BTreeMap::new();
+    pub(crate) fn owners(&self, names: &[String]) -> Option<proto::RunDirOwnersReply> {
+        let mut all = proto::RunDirOwnersReply::default();
         for names in names.chunks(NAMES_MAX) {
             let mut servers = AgentsClient::new(self.channel.borrow().clone()?);
             let request = servers.run_dir_owners(proto::RunDirs { names: names.to_vec() });
-            owners.extend(
-                Handle::current().block_on(timeout(OWNERS_TIMEOUT, request)).ok()?.ok()?.into_inner().owners,
-            );
+            let reply = Handle::current().block_on(timeout(OWNERS_TIMEOUT, request)).ok()?.ok()?.into_inner();
+            all.owners.extend(reply.owners);
+            all.ownerless_volumes.extend(reply.ownerless_volumes);
         }
-        Some(owners)
+        Some(all)
     }
 
     /// Periodically removes unused run directories until the session ends.
@@ -122,7 +121,7 @@ fn sweep(
 /// Calls `work` with a `/proc/self/fd` path to the trash directory. Other users can write to a shared
 /// directory, and this path keeps them from swapping in a symlink to make the agent empty an arbitrary host
 /// directory.
-fn with_trash<T>(dir: &Path, work: impl FnOnce(&Path) -> T) -> io::Result<T> {
+pub(super) fn with_trash<T>(dir: &Path, work: impl FnOnce(&Path) -> T) -> io::Result<T> {
     let path = dir.join(TRASH);
     let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     DirBuilder::new().recursive(true).mode(0o700).create(&path)?;

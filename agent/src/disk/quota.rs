@@ -2,17 +2,19 @@
 //!
 //! The least disruptive sufficient action is chosen: delete what finished work has left behind, stop tasks with
 //! large working files, or block the tenant from storing more files. Volumes and the directories of active
-//! runs are never deleted.
+//! runs are never deleted. A tenant and those that are named after it have one quota (`docs/adr/0194`).
 
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use berth_shares::Usage;
 use berth_types::id::AttemptHandle;
+use berth_types::model::Run;
 use berth_types::resources::{self, MEMORY};
 
 use crate::disk::space::Space;
@@ -23,11 +25,15 @@ pub(crate) const LARGE: u64 = 1 << 20;
 const LOW_SPACE_DIVISOR: u64 = 10;
 /// The disk has recovered from low space once 1/N of it is free.
 const RECOVERED_DIVISOR: u64 = 5;
+/// A whole group is blocked once its persistent files exceed its limit by 1/N.
+const OVERDRAFT_DIVISOR: u64 = 4;
+/// A whole group is blocked instead of more than this many members, because a node reports only a few blocks.
+const BLOCKED_MEMBERS_MAX: usize = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Owner {
     Tenant(String),
-    /// The directories of runs that are unknown to the servers. No quota applies, because after a restore
+    /// The directories of runs and tenants that are unknown to the servers. No quota applies, because after a restore
     /// from backup they may hold the only remaining copy of the data.
     UnknownRuns,
 }
@@ -118,13 +124,13 @@ impl Pressure {
 }
 
 impl Quota {
-    /// Returns the bytes that a tenant may keep.
-    fn limit(self, usage: &TenantUsage) -> u64 {
+    /// Returns the bytes that a group may keep.
+    fn limit(self, group: &Group<'_>) -> u64 {
         let Some(Shortage { needed, desired }) = self.shortage else { return self.bytes };
-        let finished = sum(&usage.finished);
+        let finished = group.total(|usage| sum(&usage.finished));
         // Avoid stopping tasks if deleting leftovers is enough to end the shortage.
         let cut = if finished >= needed { desired.min(finished) } else { desired };
-        usage.bytes().saturating_sub(cut).max(self.bytes)
+        group.bytes().saturating_sub(cut).max(self.bytes)
     }
 }
 
@@ -149,7 +155,7 @@ pub(crate) struct TenantUsage {
 pub(crate) struct Actions {
     pub(crate) delete: Vec<Leftover>,
     pub(crate) stop: Vec<AttemptHandle>,
-    /// Tenants that are blocked from storing more files, with the reason.
+    /// Tenants that are blocked from storing more files, with the reason. [`berth_shares::wildcard`] blocks a group.
     pub(crate) blocked: BTreeMap<String, String>,
 }
 
@@ -157,8 +163,8 @@ pub(crate) struct Actions {
 pub(crate) fn enforce(tenants: &BTreeMap<Owner, TenantUsage>, quota: Quota) -> Actions {
     let mut actions = Actions::default();
     let over = format!("is over its disk quota of {}", resources::display(MEMORY, quota.bytes));
-    for (owner, usage) in tenants.iter().filter(|(owner, _)| **owner != Owner::UnknownRuns) {
-        actions.add(usage.reduce_to(quota.limit(usage), owner, &over));
+    for group in groups(tenants).iter().filter(|group| group.name.is_some()) {
+        actions.add(group.reduce_to(quota.limit(group), &over));
     }
     actions
 }
@@ -174,14 +180,14 @@ pub(crate) fn relieve_full_disk(
     missing: u64,
     reserve_is_used_up: bool,
 ) -> Actions {
-    let largest = tenants.values().map(TenantUsage::bytes).max().unwrap_or(0);
+    let mut large = groups(tenants);
+    let largest = large.iter().map(Group::bytes).max().unwrap_or(0);
     let threshold = if reserve_is_used_up { missing } else { missing.max(largest / 2) };
-    let mut large: Vec<_> = tenants.iter().filter(|(_, usage)| usage.bytes() >= threshold).collect();
-    large.sort_by_key(|(owner, usage)| (**owner == Owner::UnknownRuns, Reverse(usage.bytes())));
+    large.retain(|group| group.bytes() >= threshold);
+    large.sort_by_cached_key(|group| (group.name.is_none(), Reverse(group.bytes())));
     let mut actions = Actions::default();
-    for (owner, usage) in large {
-        let cut =
-            usage.reduce_to(usage.bytes() - missing, owner, "is among the largest users of a full disk");
+    for group in large {
+        let cut = group.reduce_to(group.bytes() - missing, "is among the largest users of a full disk");
         let is_enough = cut.blocked.is_empty() && !cut.is_empty();
         actions.add(cut);
         if is_enough {
@@ -189,6 +195,69 @@ pub(crate) fn relieve_full_disk(
         }
     }
     actions
+}
+
+/// The owners that have one quota in common.
+struct Group<'a> {
+    /// `None` for [`Owner::UnknownRuns`].
+    name: Option<&'a str>,
+    members: BTreeMap<&'a str, (&'a Owner, &'a TenantUsage)>,
+}
+
+fn groups(tenants: &BTreeMap<Owner, TenantUsage>) -> Vec<Group<'_>> {
+    let mut groups = BTreeMap::new();
+    for (owner, usage) in tenants {
+        let tenant = match owner {
+            Owner::Tenant(tenant) => Some(tenant.as_str()),
+            Owner::UnknownRuns => None,
+        };
+        let name = tenant.map(berth_shares::holder);
+        let group = groups.entry(name).or_insert_with(|| Group { name, members: BTreeMap::new() });
+        group.members.insert(tenant.unwrap_or_default(), (owner, usage));
+    }
+    groups.into_values().collect()
+}
+
+impl Group<'_> {
+    fn total(&self, bytes: impl Fn(&TenantUsage) -> u64) -> u64 {
+        self.members.values().map(|&(_, usage)| bytes(usage)).fold(0, u64::saturating_add)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.total(TenantUsage::bytes)
+    }
+
+    /// Reduces the members that exceed their fair part of `limit`, largest first, until the group is within it.
+    fn reduce_to(&self, limit: u64, problem: &str) -> Actions {
+        let name = self.name.unwrap_or_default();
+        let sizes: Usage<'_> =
+            self.members.iter().map(|(tenant, (_, usage))| (*tenant, usage.bytes())).collect();
+        let mut over = sizes.over_fair_part(name, limit);
+        over.sort_by_key(|(tenant, _)| Reverse(sizes.own(tenant)));
+
+        let problem = match self.members.len() {
+            1 => problem.to_owned(),
+            _ => format!("{problem}, together with the other tenants of {name}"),
+        };
+        let mut actions = Actions::default();
+        let mut excess = self.bytes().saturating_sub(limit);
+        for (tenant, part) in over {
+            let (owner, usage) = self.members[tenant];
+            let cut = usage.reduce_to(part.max(usage.bytes().saturating_sub(excess)), owner, &problem);
+            excess = excess.saturating_sub(usage.freed_by(&cut));
+            actions.add(cut);
+        }
+
+        // Blocking frees nothing, so each new member could otherwise add a fair part of its own.
+        let overdraft = self.total(|usage| usage.persistent().min(limit)).saturating_sub(limit);
+        if overdraft > limit / OVERDRAFT_DIVISOR || actions.blocked.len() > BLOCKED_MEMBERS_MAX {
+            let remedy =
+                format!("ask an admin of {name} to delete volumes, or an operator to raise the quota");
+            actions.blocked =
+                [(berth_shares::wildcard(name), format!("the tenant {problem}; {remedy}"))].into();
+        }
+        actions
+    }
 }
 
 impl Actions {
@@ -241,12 +310,22 @@ impl TenantUsage {
         }
     }
 
+    fn freed_by(&self, actions: &Actions) -> u64 {
+        let deleted: BTreeSet<&Leftover> = actions.delete.iter().collect();
+        let leftovers = self.finished.iter().filter(|(_, leftover)| deleted.contains(leftover));
+        let attempts = self.attempts.iter().filter(|(_, attempt)| actions.stop.contains(attempt));
+        leftovers
+            .map(|(bytes, _)| *bytes)
+            .chain(attempts.map(|(bytes, _)| *bytes))
+            .fold(0, u64::saturating_add)
+    }
+
     fn remedy(&self, tenant: &str) -> String {
         let volumes = self
             .volumes
             .iter()
             .map(|(bytes, name)| (bytes, format!("`berth volume delete {tenant}/{name}`")));
-        let run_of = |dir: &str| dir.split('.').next().unwrap_or(dir).to_owned();
+        let run_of = |dir: &str| Run::id_of_dir(dir).map_or_else(|| dir.to_owned(), |run| run.to_string());
         let runs =
             self.active.iter().map(|(bytes, dir)| (bytes, format!("`berth run cancel {}`", run_of(dir))));
         let unknown = self

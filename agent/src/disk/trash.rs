@@ -16,6 +16,8 @@ pub struct EmptyStats {
     pub steps: u64,
     /// Number of directories that could not be deleted.
     pub stuck: u64,
+    /// True if everything that was in the trash has been deleted.
+    pub is_complete: bool,
 }
 
 /// Moves a directory into the trash, if it exists. The trash is created if necessary and must be on the same
@@ -65,7 +67,7 @@ pub fn empty(trash: &Path, stop: impl Fn() -> bool) -> EmptyStats {
             if let Some((path, error)) = error {
                 tracing::warn!(stuck, path = %path.display(), %error, "cannot delete directories in the trash");
             }
-            return EmptyStats { stuck, ..stats };
+            return EmptyStats { stuck, is_complete: stuck == 0 && !stop(), ..stats };
         }
     }
 }

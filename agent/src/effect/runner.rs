@@ -135,6 +135,18 @@ impl<D: Disk> EffectRunner<D> {
                         results.push(EffectResult::RemoveFailed { attempt, forgotten });
                     }
                 }
+                Effect::PurgeJournal => {
+                    let result = match self.journal.purge() {
+                        Ok(()) => Ok(()),
+                        Err(journal::Error::Read { source, .. } | journal::Error::Write { source, .. })
+                            if journal::is_resource_exhausted(&source) =>
+                        {
+                            Err(describe_shortage(&source).to_owned())
+                        }
+                        Err(error) => return Err(error),
+                    };
+                    results.push(EffectResult::JournalPurged(result));
+                }
                 Effect::RemoveUpload(upload) => self.journal.remove_upload(&upload),
                 Effect::RetainVolumes(volumes) => self.journal.retain_volumes(&volumes),
                 Effect::VerifyFrozen { kind, attempt, name } => {

@@ -18,7 +18,7 @@ use nix::fcntl::OFlag;
 use super::routes::{Names, Routes, Scope};
 
 /// The subdirectory of the data directory.
-const DIR: &str = "hosts";
+pub(crate) const DIR: &str = "hosts";
 const HOST_FILE: &str = "/etc/hosts";
 /// How much is read of a file that tasks cannot write to.
 const BYTES_MAX: usize = 16 << 20;
@@ -138,7 +138,8 @@ impl HostsFiles {
         let mut written: BTreeMap<&str, usize> = BTreeMap::new();
         for path in std::mem::take(&mut self.outdated) {
             let Some(scope) = self.files.get(&path) else { continue };
-            let written = written.entry(&scope.tenant).or_default();
+            let written =
+                written.entry(berth_shares::holder(berth_shares::name_in(&scope.tenant))).or_default();
             match if *written < NAMES_PER_UPDATE_MAX { self.write(&path, scope) } else { Ok(None) } {
                 Ok(Some(names)) => *written += names,
                 deferred => {
@@ -312,7 +313,7 @@ mod tests {
         let mut files = HostsFiles::new(dir.path());
         let scopes = [("evil", Some(1)), ("evil", Some(2)), ("good", None)];
         let paths = scopes.map(|(tenant, run)| {
-            let scope = Scope { tenant: tenant.into(), run };
+            let scope = Scope { tenant: format!("{tenant}.0000000000000000"), run };
             files.acquire(&format!("{tenant}{run:?}"), &scope, shared(1)).unwrap()
         });
         let route = |tenant: &str, names| {

@@ -25,7 +25,7 @@ use crate::servers::save_servers;
 /// The default port for connections between proxies.
 pub const PEER_PORT: u16 = 7074;
 /// The subdirectory of the data directory.
-const DIR: &str = "proxy";
+pub(crate) const DIR: &str = "proxy";
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// The least memory for the proxy's connections, however little the node reserves.
 const MEMORY_BYTES_MIN: u64 = 128 << 20;

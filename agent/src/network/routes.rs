@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use berth_executors::executor::Launch;
 use berth_proto::agent::{ProxyPeer, Route, RoutePort, RouteTarget, RouteUpdate};
 use berth_proxy::{AttemptId, Endpoint, Instance, Peer, Port, Protocol, Service, Table};
-use berth_types::assignment::{Discovery, InstanceName, VirtualIp};
-use berth_types::id::AttemptHandle;
+use berth_types::assignment::{Discovery, InstanceName, TenantKey, VirtualIp};
+use berth_types::id::{AttemptHandle, TenantId};
 use berth_types::job_spec::Leader;
 
 use crate::locks;
@@ -17,6 +17,7 @@ pub(super) type Names = BTreeMap<String, Ipv4Addr>;
 /// The names that a task sees: those of its tenant, and those of its run if that has services.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Scope {
+    /// The text of a [`TenantKey`].
     pub(super) tenant: String,
     pub(super) run: Option<u64>,
 }
@@ -25,12 +26,16 @@ impl Scope {
     pub(super) fn of(launch: &Launch) -> Scope {
         let labels = &launch.params.labels;
         let is_run_scoped = launch.params.discovery.as_ref().is_some_and(|discovery| discovery.run_scoped);
-        Scope { tenant: labels.tenant.clone(), run: is_run_scoped.then(|| Discovery::scope_of(labels.run)) }
+        Scope {
+            tenant: labels.tenant_key().to_string(),
+            run: is_run_scoped.then(|| Discovery::scope_of(labels.run)),
+        }
     }
 }
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Routes {
+    /// Their `tenant` is the text of a [`TenantKey`], so that a task never gets the routes of a namesake.
     routes: BTreeMap<String, Route>,
     peers: BTreeMap<String, ProxyPeer>,
 }
@@ -43,7 +48,10 @@ impl Routes {
         for node in &update.removed_peers {
             self.peers.remove(node);
         }
-        self.routes.extend(update.routes);
+        for (key, route) in update.routes {
+            let owner = TenantKey { name: route.tenant.clone(), id: TenantId(route.tenant_id) };
+            self.routes.insert(key, Route { tenant: owner.to_string(), ..route });
+        }
         self.peers.extend(update.peers);
     }
 
@@ -52,8 +60,9 @@ impl Routes {
     }
 
     fn owned_by(&self, tenant: &str, run: Option<u64>) -> impl Iterator<Item = &Route> {
-        // A route's key starts with its tenant.
-        let of_tenant = self.routes.range(format!("{tenant}/")..).map(|(_, route)| route);
+        // A route's key starts with its tenant's name.
+        let name = berth_shares::name_in(tenant);
+        let of_tenant = self.routes.range(format!("{name}/")..).map(|(_, route)| route);
         of_tenant.take_while(move |route| route.tenant == tenant).filter(move |route| route.run == run)
     }
 
@@ -186,4 +195,31 @@ fn port(port: &RoutePort, publish: Option<u32>) -> Option<Port> {
 
 fn endpoint(target: &RouteTarget) -> Endpoint {
     Endpoint { attempt: AttemptId(target.attempt), node: target.node.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routes_are_not_for_another_tenant_of_the_same_name() {
+        let route = Route {
+            tenant: "acme".into(),
+            tenant_id: 2,
+            name: "web".into(),
+            virtual_ip: Some(1),
+            ..Route::default()
+        };
+        let mut routes = Routes::default();
+        routes.apply(RouteUpdate {
+            routes: [("acme/0/web".to_owned(), route)].into(),
+            ..RouteUpdate::default()
+        });
+
+        let scope =
+            |id| Scope { tenant: TenantKey { name: "acme".into(), id: TenantId(id) }.to_string(), run: None };
+        assert!(routes.names(&scope(1)).is_empty());
+        assert!(routes.names(&scope(2)).contains_key("web"));
+        assert_eq!(routes.table().services[0].tenant, scope(2).tenant);
+    }
 }

@@ -2,7 +2,8 @@
 
 use berth_proto::agent as wire;
 use berth_proto::convert::{assignment, facts, health, report};
-use berth_types::id::{AttemptHandle, ClusterId, EntryId, NodeEpoch};
+use berth_types::assignment::TenantKey;
+use berth_types::id::{AttemptHandle, ClusterId, EntryId, NodeEpoch, TenantId};
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
@@ -52,6 +53,13 @@ pub fn from_leader(message: wire::ToAgent) -> Result<ToAgent, Error> {
             idle_interval: Millis(ack.idle_delay_ms),
         },
         Message::ReportsAck(ack) => LeaderMessage::ReportsAck { up_to: ack.up_to },
+        Message::EraseTenants(erase) => {
+            let key = |tenant: wire::ErasedTenant| TenantKey { name: tenant.name, id: TenantId(tenant.id) };
+            LeaderMessage::EraseTenants {
+                tenants: erase.tenants.into_iter().map(key).collect(),
+                through: erase.through,
+            }
+        }
     };
     let fence = fence.ok_or(Error::Missing("fence"))?;
     let fence = Fence {
@@ -138,6 +146,9 @@ pub fn to_leader(message: &FromAgent) -> wire::FromAgent {
         FromAgent::Health(attempts) => Message::Health(wire::HealthReport {
             attempts: attempts.iter().map(|(attempt, status)| health::to_proto(*attempt, status)).collect(),
         }),
+        FromAgent::TenantsErased { through } => {
+            Message::TenantsErased(wire::TenantsErased { through: *through })
+        }
         FromAgent::FactsChanged(changed) => {
             Message::FactsChanged(wire::FactsChanged { facts: Some(facts::to_proto_bounded(changed)) })
         }

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
 use berth_daemon::tasks::Tasks;
-use berth_executors::executor::Event;
+use berth_executors::executor::{Eraser, Event};
 use berth_proto::agent::{FromAgent, from_agent};
 use berth_types::time::Millis;
 use tokio::sync::{Mutex, mpsc};
@@ -61,6 +61,7 @@ pub(super) struct Deps {
     pub(super) run_dirs: RunDirs,
     /// The disk quota state. Locked for the duration of a cleanup, so cleanups never overlap.
     pub(super) quotas: Arc<Mutex<Option<DiskQuotas>>>,
+    pub(super) erasers: Vec<Arc<dyn Eraser>>,
     pub(super) upload_channel: UploadChannel,
     pub(super) config: Config,
     pub(super) server_file: ServerFile,
@@ -270,6 +271,7 @@ impl Driver {
             }
             Output::StartChecks(attempt) => self.deps.monitors.start(attempt, &self.deps.supervisor),
             Output::StopChecks(attempt) => self.deps.monitors.stop(attempt),
+            Output::EraseFiles(tenants) => self.spawn_erasure(tenants),
             Output::Effect(effect) => self.effects.push(effect),
         }
         None

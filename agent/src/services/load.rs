@@ -62,7 +62,13 @@ fn traffic(services: Vec<ServiceCounters>, totals: &mut Totals) -> Vec<ServiceTr
         // The totals start over in a new proxy process.
         let started = previous.get(&key).and_then(|before| total.checked_sub(*before)).unwrap_or(total);
         totals.insert(key, total);
-        ServiceTraffic { tenant, service, active, waiting, started }
+        ServiceTraffic {
+            tenant: berth_shares::name_in(&tenant).to_owned(),
+            service,
+            active,
+            waiting,
+            started,
+        }
     });
     traffic.filter(|traffic| traffic.active > 0 || traffic.started > 0).collect()
 }

@@ -223,8 +223,9 @@ impl Attempts {
     }
 
     /// Returns each tenant's forgotten attempts, in eviction order.
-    pub fn forgotten_by_tenant(&self) -> impl Iterator<Item = impl ExactSizeIterator<Item = AttemptHandle>> {
-        self.ages_by_tenant.values().map(|ages| ages.iter().map(|&(_, _, attempt)| attempt))
+    pub fn forgotten_by_tenant(&self) -> BTreeMap<&str, impl ExactSizeIterator<Item = AttemptHandle>> {
+        let tenants = self.ages_by_tenant.iter();
+        tenants.map(|(tenant, ages)| (tenant.as_str(), ages.iter().map(|&(_, _, attempt)| attempt))).collect()
     }
 
     /// Returns the attempts forgotten at or after `cursor`, and the next cursor.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use berth_executors::executor::{Contact, Event};
+use berth_types::assignment::TenantKey;
 use berth_types::id::{AttemptHandle, JournalId};
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{HealthStatus, NodeFacts};
@@ -67,6 +68,8 @@ pub enum Input {
         attempts: Vec<AttemptHandle>,
         uploads: Vec<String>,
     },
+    /// The result of [`Output::EraseFiles`].
+    FilesErased(Result<(), String>),
     /// All orphaned process trees or containers that an executor found. Sent after each scan.
     Orphans(ExecutorKind, Vec<String>),
     /// The node is shutting down: stop all attempts, with a grace period of at most `grace_max`, and start no more.
@@ -94,6 +97,9 @@ pub enum Output {
     StartChecks(AttemptHandle),
     /// Stops them, because its process has exited.
     StopChecks(AttemptHandle),
+    /// Deletes everything of these tenants outside the journal, and empties the trash. That can take long, so it
+    /// runs in the background. The result arrives as [`Input::FilesErased`].
+    EraseFiles(BTreeSet<TenantKey>),
     /// Runs an effect after all earlier ones. May block.
     Effect(Effect),
 }

@@ -215,9 +215,10 @@ impl Supervisor {
         let kind = launch.program.kind();
         let name = attempt.name;
         let at = now.wall;
+        let tenant_id = launch.labels.tenant_id;
         let tenant = launch.labels.tenant;
         out.push(Output::Effect(Effect::Forget { kind, attempt: handle, name: name.clone(), at }));
-        self.attempts.insert_forgotten(handle, Forgotten { name, tenant, kind, at, failed });
+        self.attempts.insert_forgotten(handle, Forgotten { name, tenant, tenant_id, kind, at, failed });
     }
 }
 

@@ -108,6 +108,7 @@ impl Supervisor {
                 self.reports.acknowledge(up_to);
                 self.record_ack(up_to.max(self.reported), out);
             }
+            LeaderMessage::EraseTenants { tenants, through } => self.erase(tenants, through, now, out),
             LeaderMessage::Desired(part) => match self.session.receive_part(part) {
                 Ok(None) => {}
                 Ok(Some(mut desired)) => {

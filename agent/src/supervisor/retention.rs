@@ -1,8 +1,8 @@
 //! Retention of the directories of attempts that the servers no longer track.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use berth_shares::Usage;
 use berth_types::id::AttemptHandle;
 use berth_types::time::{Millis, Timestamp};
 
@@ -41,8 +41,9 @@ impl Default for Retention {
 pub fn expired(attempts: &Attempts, now: Timestamp, retention: Retention) -> Vec<AttemptHandle> {
     let surplus = attempts.forgotten_in_order().len().saturating_sub(retention.attempts);
     if surplus > 0 {
-        let largest = attempts.forgotten_by_tenant().max_by_key(ExactSizeIterator::len);
-        return largest.into_iter().flatten().take(surplus.min(BATCH_SIZE)).collect();
+        let tenants = attempts.forgotten_by_tenant().into_iter();
+        let usage = tenants.map(|(tenant, own)| (tenant, own.len() as u64)).collect();
+        return evict_from_largest(attempts, usage, surplus.min(BATCH_SIZE) as u64, |_| 1);
     }
     let old = |failed: bool, max_age: Millis| {
         attempts.by_age(failed).take_while(move |(at, _)| *at + max_age <= now).map(|(_, attempt)| attempt)
@@ -57,23 +58,26 @@ pub fn over_size_limit(
     retention: Retention,
 ) -> Vec<AttemptHandle> {
     let size = |attempt| sizes.get(&attempt).copied().unwrap_or(0);
-    // Rank each attempt by what its tenant keeps until that attempt is evicted.
-    let mut ranked = Vec::new();
-    for tenant in attempts.forgotten_by_tenant() {
-        let in_order: Vec<AttemptHandle> = tenant.collect();
-        let mut kept: u64 = in_order.iter().copied().map(size).sum();
-        for attempt in in_order {
-            ranked.push((Reverse(kept), attempt));
-            kept -= size(attempt);
-        }
-    }
-    ranked.sort_by_key(|(kept, _)| *kept);
-    let mut surplus = sizes.values().sum::<u64>().saturating_sub(retention.bytes);
+    let tenants = attempts.forgotten_by_tenant().into_iter();
+    let usage = tenants.map(|(tenant, own)| (tenant, own.map(size).sum::<u64>())).collect();
+    let surplus = sizes.values().sum::<u64>().saturating_sub(retention.bytes);
+    evict_from_largest(attempts, usage, surplus, size)
+}
+
+/// Takes attempts from the largest member of the largest group of tenants, until their sizes add up to `surplus`.
+fn evict_from_largest<'a>(
+    attempts: &'a Attempts,
+    mut usage: Usage<'a>,
+    mut surplus: u64,
+    size: impl Fn(AttemptHandle) -> u64,
+) -> Vec<AttemptHandle> {
+    let mut queues = attempts.forgotten_by_tenant();
     let mut over = Vec::new();
-    for (_, attempt) in ranked {
-        if surplus == 0 {
-            break;
-        }
+    while surplus > 0
+        && let Some((_, tenant)) = usage.largest()
+        && let Some(attempt) = queues.get_mut(tenant).and_then(Iterator::next)
+    {
+        usage.subtract(tenant, size(attempt));
         surplus = surplus.saturating_sub(size(attempt));
         over.push(attempt);
     }
@@ -82,6 +86,7 @@ pub fn over_size_limit(
 
 #[cfg(test)]
 mod tests {
+    use berth_types::id::TenantId;
     use berth_types::job_spec::ExecutorKind;
 
     use super::*;
@@ -94,6 +99,7 @@ mod tests {
             let forgotten = Forgotten {
                 name: format!("a{n}"),
                 tenant: "evil".into(),
+                tenant_id: TenantId(1),
                 kind: ExecutorKind::Exec,
                 at: Timestamp(n * 1000),
                 failed: n == 1,
@@ -131,7 +137,14 @@ mod tests {
         let mut attempts = four();
         let name = "old".into();
         let tenant = "good".into();
-        let old = Forgotten { name, tenant, kind: ExecutorKind::Exec, at: Timestamp(1), failed: false };
+        let old = Forgotten {
+            name,
+            tenant,
+            tenant_id: TenantId(2),
+            kind: ExecutorKind::Exec,
+            at: Timestamp(1),
+            failed: false,
+        };
         attempts.insert_forgotten(AttemptHandle(0), old);
         let sizes = (0..=4).map(|n| (AttemptHandle(n), 30)).collect();
         assert_eq!(over_size_limit(&attempts, &sizes, retention()), [2, 3].map(AttemptHandle));

@@ -17,6 +17,7 @@ use crate::effect::Forgotten;
 use crate::journal::{self, Journal, JournalEntry};
 use crate::protocol::Intent;
 use crate::supervisor::attempts::{Attempt, Attempts, has_failed};
+use crate::supervisor::erasure::Erasures;
 use crate::supervisor::health::NodeHealth;
 use crate::supervisor::orphans::Orphans;
 use crate::supervisor::readiness::Readiness;
@@ -58,8 +59,9 @@ impl<D: Disk> Recovery<D> {
         if let Some(at) = entry.forgotten {
             let failed = entry.end.as_ref().is_some_and(has_failed);
             let name = entry.assignment.name;
+            let tenant_id = launch.labels.tenant_id;
             let tenant = launch.labels.tenant;
-            self.attempts.insert_forgotten(handle, Forgotten { name, tenant, kind, at, failed });
+            self.attempts.insert_forgotten(handle, Forgotten { name, tenant, tenant_id, kind, at, failed });
             return;
         }
         let is_current_boot = entry.boot_id == self.config.boot_id;
@@ -128,6 +130,7 @@ impl<D: Disk> Recovery<D> {
             sessions: 0,
             rejected: 0,
             started: 0,
+            erasures: Erasures::default(),
             orphans: Orphans::default(),
             health: NodeHealth::default(),
             host_problem: None,

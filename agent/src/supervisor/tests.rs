@@ -20,6 +20,7 @@ use crate::supervisor::retention::Retention;
 use crate::supervisor::session::SessionId;
 
 mod crashes;
+mod erasure;
 mod freezing;
 mod restarts;
 mod sessions;
@@ -188,6 +189,7 @@ impl Harness {
                     FromAgent::Hello(_)
                     | FromAgent::Heartbeat { .. }
                     | FromAgent::FactsChanged(_)
+                    | FromAgent::TenantsErased { .. }
                     | FromAgent::Health(_) => {}
                 }
             }
@@ -197,7 +199,7 @@ impl Harness {
                     self.session = None;
                 }
             }
-            Output::StartChecks(_) | Output::StopChecks(_) => {}
+            Output::StartChecks(_) | Output::StopChecks(_) | Output::EraseFiles(_) => {}
             Output::Contact(contact) => self.world.write_contact(contact, self.now().boot),
             Output::Effect(Effect::KillOrphan { kind, name }) => self.killed.push((kind, name)),
             Output::Effect(effect) => self.effects.push(effect),

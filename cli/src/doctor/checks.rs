@@ -17,6 +17,7 @@ use berth_types::assignment::Discovery;
 use super::Finding;
 use super::survey::{CollectError, Survey};
 use crate::output::{labels, units};
+use crate::view;
 use crate::view::node::{has_work, is_revoked};
 
 /// How long a notification is still reported after its delivery was abandoned.
@@ -24,6 +25,8 @@ const ABANDONED_WINDOW_MS: u64 = 24 * 3_600_000;
 /// A member counts as lagging if it is more than this many entries behind.
 const LAG_ENTRIES_MAX: u64 = 10_000;
 const EXPIRES_SOON_MS: u64 = 7 * 24 * 3_600_000;
+/// An erasure counts as stuck if it is incomplete for longer than this.
+const ERASURE_STUCK_MS: u64 = 15 * 60_000;
 /// Maximum number of names listed in a finding; the rest are counted.
 const MAX_NAMES: usize = 5;
 
@@ -47,6 +50,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
         settings(status, &mut findings);
         notifications(survey, now_ms, &mut findings);
         tokens(survey, now_ms, &mut findings);
+        stuck_erasures(survey, now_ms, &mut findings);
         certificates::check(survey, now_ms, &mut findings);
     }
     findings.extend(survey.pools.iter().filter_map(broken_pool));
@@ -74,6 +78,25 @@ fn unhealthy_jobs(jobs: &[JobView], findings: &mut Vec<Finding>) {
             Finding::note("job_blocked", text, "fix the upstream jobs, or pause the jobs after them")
         };
         findings.push(finding.with_cause(cause));
+    }
+}
+
+/// Reports the erasures that take too long, with one finding for those that wait for the same thing.
+fn stuck_erasures(survey: &Survey, now_ms: u64, findings: &mut Vec<Finding>) {
+    let stuck = survey.erasures.iter().filter_map(|erasure| {
+        let age_ms = now_ms.saturating_sub(time::timestamp_ms(erasure.requested_at));
+        if age_ms <= ERASURE_STUCK_MS {
+            return None;
+        }
+
+        let remedy = view::erasure::remedy(erasure)?;
+        Some(((view::erasure::progress(erasure), remedy), &erasure.name))
+    });
+
+    for ((cause, remedy), names) in group_by_key(stuck) {
+        let Some(names) = format_names("tenant", names) else { continue };
+        let text = format!("the erasure of {names} has not finished");
+        findings.push(Finding::problem("erasure_stuck", text, remedy).with_cause(&cause));
     }
 }
 

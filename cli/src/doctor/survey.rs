@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_client::api::{
-    JobView, MemberView, NodeView, NotificationView, PoolView, ServiceStatus, ServiceView, StatusReply,
-    TokenView, UpgradeStatusReply,
+    ErasureView, JobView, MemberView, NodeView, NotificationView, PoolView, ServiceStatus, ServiceView,
+    StatusReply, TokenView, UpgradeStatusReply,
 };
 use berth_client::{Client, Config, Error, NotificationFilter, Pages};
 use futures_util::future::join_all;
@@ -30,6 +30,7 @@ pub(crate) struct Survey {
     pub(crate) leader_services: Vec<ServiceView>,
     /// The jobs that are stalled or blocked.
     pub(crate) unhealthy_jobs: Vec<JobView>,
+    pub(crate) erasures: Vec<ErasureView>,
     pub(crate) upgrade: Option<UpgradeStatusReply>,
     pub(crate) failed_notifications: Vec<NotificationView>,
     pub(crate) tokens: Vec<TokenView>,
@@ -114,6 +115,8 @@ impl Survey {
             reader.notifications(NotificationFilter { failed_only: true, ..NotificationFilter::default() });
         survey.failed_notifications = survey.read_prefix("the notifications", failed).await;
         survey.unhealthy_jobs = Box::pin(survey.read_prefix("the jobs", reader.unhealthy_jobs())).await;
+        survey.erasures =
+            survey.ok_or_record("the erasures", reader.erasures().collect().await).unwrap_or_default();
         Box::pin(survey.query_leader_services(&reader)).await;
         Ok(survey)
     }

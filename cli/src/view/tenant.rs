@@ -1,7 +1,8 @@
+pub(crate) mod usage;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use berth_client::api::{TenantUsageReply, TenantView};
-use berth_client::time;
+use berth_client::api::TenantView;
 use berth_types::resources::NamedResources;
 
 use crate::output::table::{Table, key_values};
@@ -62,6 +63,7 @@ pub(crate) fn show(tenant: &TenantView) -> String {
         |count: u64, max: Option<u32>| max.map_or(count.to_string(), |max| format!("{count} (limit {max})"));
     let text = key_values([
         ("tenant", tenant.name.clone()),
+        ("id", tenant.id.clone()),
         ("parent", tenant.parent.clone()),
         ("weight", tenant.weight.to_string()),
         ("jobs", tenant.jobs.to_string()),
@@ -101,38 +103,6 @@ fn shares(tenant: &TenantView) -> String {
         table.row([share.resource().to_string(), amount(share.held), amount(share.limit)]);
     }
     format!("\n{}", table.render())
-}
-
-pub(crate) fn usage(usage: &TenantUsageReply) -> String {
-    let mut table = Table::new([
-        "TENANT",
-        "GUARANTEE",
-        "USED x HOURS",
-        "BORROWED x HOURS",
-        "OWED",
-        "LONGEST",
-        "PREEMPTED",
-    ])
-    .right([4, 5, 6]);
-    let duration = |ms| if ms == 0 { "-".to_owned() } else { units::duration(ms) };
-    for tenant in &usage.tenants {
-        table.row([
-            tenant.name.clone(),
-            units::limits(&tenant.guarantee),
-            units::amounts(&tenant.used_hours),
-            units::amounts(&tenant.borrowed_hours),
-            duration(time::duration_ms(tenant.owed)),
-            duration(time::duration_ms(tenant.longest_owed)),
-            tenant.preempted.to_string(),
-        ]);
-    }
-    format!(
-        "{}\nsince {}; OWED is the time that tasks waited while their tenant was within its \
-            guarantee\nparent tenants include their children; usage is in resource-hours (memory 1Gi \
-            means 1Gi for one hour)\n",
-        table.render(),
-        units::timestamp(time::timestamp_ms(usage.since))
-    )
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! The entries of a node's caches of Python environments and image layers. An entry is a directory named
-//! `TENANT.HASH`. Its users hold a shared flock(2) on it, the agent takes an exclusive one to evict it, and its
+//! `TENANT.HASH`, where `TENANT` is the owner's name and ID.
+//!
+//! Its users hold a shared flock(2) on it, the agent takes an exclusive one to evict it, and its
 //! modification time is that of its last use.
 
 use std::fs::{self, DirBuilder, File};

@@ -101,17 +101,17 @@ impl Fence {
         if self.exists() {
             return Ok(());
         }
-        let prefix = format!("{}@", self.tenant);
-        let fences = fs::read_dir(ROOT).into_iter().flatten().flatten();
-        if fences.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix)).count()
-            < FENCES_PER_TENANT_MAX
-        {
+        let entries = fs::read_dir(ROOT).into_iter().flatten().flatten();
+        let fences: Vec<String> =
+            entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+        let owners = fences.iter().map(String::as_str).map(berth_shares::name_in);
+        if berth_shares::has_room(berth_shares::name_in(&self.tenant), owners, FENCES_PER_TENANT_MAX) {
             return Ok(());
         }
         Err(io::Error::new(
             io::ErrorKind::QuotaExceeded,
             format!(
-                "{FENCES_PER_TENANT_MAX} instances of its tenant on this node have been leaders, which is the limit; spread the \
+                "its tenant has used its part of {FENCES_PER_TENANT_MAX} leaders on this node, which is the limit; spread the \
              services over more nodes"
             ),
         ))

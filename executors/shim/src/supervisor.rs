@@ -352,8 +352,8 @@ impl<'a> Supervisor<'a> {
         }
 
         if let Some((init, sandbox)) = self.init.as_ref().zip(self.spec.sandbox.as_ref()) {
-            let dir = sandbox.root.with_file_name(SPARE_COPIES_DIR).join(&self.spec.slot);
-            self.spare = comparison.take_unchanged(dir, init.task_start);
+            let copies = sandbox.root.with_file_name(SPARE_COPIES_DIR);
+            self.spare = comparison.take_unchanged(&copies, &self.spec.slot, init.task_start);
         }
         comparison.remove_unchanged();
     }

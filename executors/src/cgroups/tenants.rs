@@ -4,6 +4,7 @@
 //! attempts/                 three quarters of the host's PIDs; the rest is for the agent and the host
 //!   @<tenant>/              half of the host's PIDs
 //!     <attempt name>/       the task's `resources.processes`
+//!     @<tenant>--<child>/   three quarters of the level above
 //! ```
 //! Only the hierarchy with the `pids` controller has this level. With cgroup v2, that hierarchy also divides CPU
 //! time and I/O, so a tenant's weight is kept at the sum of its tasks' weights.
@@ -58,19 +59,23 @@ impl TenantGroups {
 
     /// Records that an attempt belongs to `tenant`, and creates the tenant's cgroup if necessary.
     pub(super) fn add(&self, name: &str, tenant: &str, cpu_milli: u64) -> Result<(), Error> {
-        let group = self.parent.join(format!("{PREFIX}{tenant}"));
         let mut members = self.members();
-        let is_configured = match create_dir(&group) {
-            Ok(()) => false,
-            Err(Error::Exists { .. }) => members.values().any(|member| member.group == group),
-            Err(error) => return Err(error),
-        };
-        if !is_configured {
-            controllers::limit_pids(&group, self.pids_max)?;
-            if self.is_v2 {
-                controllers::enable_for_tasks(&group)?;
+        let mut group = self.parent.clone();
+        for (level, pids_max) in berth_shares::fixed_limits(tenant, self.pids_max) {
+            group.push(format!("{PREFIX}{level}"));
+            let is_configured = match create_dir(&group) {
+                Ok(()) => false,
+                Err(Error::Exists { .. }) => members.values().any(|member| member.group.starts_with(&group)),
+                Err(error) => return Err(error),
+            };
+            if !is_configured {
+                controllers::limit_pids(&group, pids_max)?;
+                if self.is_v2 {
+                    controllers::enable_for_tasks(&group)?;
+                }
             }
         }
+
         members.insert(name.to_owned(), Member { group: group.clone(), cpu_milli });
         self.update(&members, &group);
         Ok(())
@@ -93,27 +98,28 @@ impl TenantGroups {
         }
     }
 
-    /// Lists the tenants' cgroups.
+    /// Lists the tenants' cgroups, each after those that it contains.
     pub(super) fn groups(&self) -> impl Iterator<Item = PathBuf> {
-        let is_tenant = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().starts_with(PREFIX);
-        subdirs(&self.parent).filter(is_tenant).map(|entry| entry.path())
+        groups_below(&self.parent).into_iter()
     }
 
     /// Adjusts a tenant's weight to its attempts, or removes its cgroup if it has none. Errors are ignored,
     /// because neither affects a limit.
     fn update(&self, members: &HashMap<String, Member>, group: &Path) {
-        let own = members.values().filter(|member| member.group == group).map(|member| member.cpu_milli);
-        match own.reduce(u64::saturating_add) {
-            None => _ = fs::remove_dir(group),
-            Some(cpu_milli) if self.is_v2 => _ = controllers::set_v2_weights(group, cpu_milli),
-            Some(_) => {}
+        for group in group.ancestors().take_while(|group| *group != self.parent.as_path()) {
+            let own = members.values().filter(|member| member.group.starts_with(group));
+            match own.map(|member| member.cpu_milli).reduce(u64::saturating_add) {
+                None => _ = fs::remove_dir(group),
+                Some(cpu_milli) if self.is_v2 => _ = controllers::set_v2_weights(group, cpu_milli),
+                Some(_) => {}
+            }
         }
     }
 
     /// Adds the attempts whose cgroups another process created, such as the previous agent.
     fn discover(&self, members: &mut HashMap<String, Member>) {
         for group in self.groups() {
-            for attempt in subdirs(&group) {
+            for attempt in subdirs(&group).filter(|entry| !is_tenant(entry)) {
                 let name = attempt.file_name().to_string_lossy().into_owned();
                 let cpu_milli = controllers::v2_cpu_milli(&attempt.path());
                 members.entry(name).or_insert_with(|| Member { group: group.clone(), cpu_milli });
@@ -130,6 +136,19 @@ impl TenantGroups {
 pub(super) fn host_pids() -> u64 {
     let limits = ["pid_max", "threads-max"].map(|file| read_limit(Path::new("/proc/sys/kernel"), file));
     limits.into_iter().flatten().min().unwrap_or(DEFAULT_PID_MAX)
+}
+
+fn groups_below(dir: &Path) -> Vec<PathBuf> {
+    let mut groups = Vec::new();
+    for entry in subdirs(dir).filter(is_tenant) {
+        groups.extend(groups_below(&entry.path()));
+        groups.push(entry.path());
+    }
+    groups
+}
+
+fn is_tenant(entry: &fs::DirEntry) -> bool {
+    entry.file_name().to_string_lossy().starts_with(PREFIX)
 }
 
 fn subdirs(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {

@@ -77,6 +77,12 @@ fn tenant_gets_half_of_the_pids_and_the_weight_of_its_tasks_across_restarts() {
     assert_eq!(["@acme/cpu.weight", "@acme/cgroup.subtree_control"].map(read), ["100", "+cpu +memory +pids"]);
     assert_eq!(restart().names().unwrap(), ["one", "two"]);
     assert_eq!(restart().groups("one").unified, Some(attempts.join("@acme/one")));
+
+    let cgroups = restart();
+    cgroups.assign_tenant("three", "acme--a", &LIMITS).unwrap();
+    cgroups.create("three", &LIMITS).unwrap();
+    assert_eq!(["@acme/pids.max", "@acme/@acme--a/pids.max"].map(read), ["500", "375"]);
+    assert_eq!(restart().groups("three").unified, Some(attempts.join("@acme/@acme--a/three")));
 }
 
 #[test]

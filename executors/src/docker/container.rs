@@ -36,6 +36,9 @@ const SHARES_PER_CORE: u64 = 1024;
 /// Minimum and maximum CPU shares that the kernel accepts.
 const SHARES_RANGE: (u64, u64) = (2, 262_144);
 
+/// The label that holds the name and ID of a container's tenant.
+pub(super) const OWNER_LABEL: &str = "berth.owner";
+
 /// Returns an attempt's container name. The engine enforces unique names, which prevents duplicate
 /// containers.
 pub(super) fn name(config: &Config, attempt_name: &str) -> String {
@@ -78,6 +81,7 @@ pub(super) fn listed_name(listed: &ContainerSummary) -> Option<String> {
 pub(super) fn bare_body(config: &Config, launch: &Launch, image_id: &str) -> ContainerCreateBody {
     let mut labels = attempt_labels(config, launch);
     labels.push(format!("berth.node={}", config.node));
+    labels.push(format!("{OWNER_LABEL}={}", launch.params.labels.tenant_key()));
     if let Program::Container { image, .. } = &launch.params.program {
         labels.push(format!("berth.image={image}"));
     }

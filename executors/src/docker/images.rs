@@ -58,7 +58,7 @@ impl Error {
 pub(super) struct Pulls {
     pub(super) limits: TenantLimits,
     /// Held while a [`PulledImage`] is updated.
-    records: Mutex<()>,
+    pub(super) records: Mutex<()>,
 }
 
 /// The lookup of an image for one attempt.
@@ -153,7 +153,7 @@ impl Lookup<'_> {
         let Shared { config, engine, .. } = self.shared;
         let name = reference.to_string();
         let Some(pulled) = config.images.pulled(&name) else { return Ok(None) };
-        if !pulled.is_public && !pulled.tenants.contains(self.tenant()) {
+        if !pulled.is_public && !pulled.tenants.contains(&self.tenant_key()) {
             return Ok(None);
         }
         config.images.touch(&name);
@@ -201,7 +201,7 @@ impl Lookup<'_> {
                     ..PulledImage::default()
                 });
             pulled.is_public |= access.is_public;
-            pulled.tenants.insert(self.tenant().to_owned());
+            pulled.tenants.insert(self.tenant_key());
             images.record_pull(&name.to_string(), &pulled);
         }
         Ok((digest, image))
@@ -263,7 +263,7 @@ impl Lookup<'_> {
         let images = &self.shared.config.images;
         let _records = self.shared.pulls.records.lock();
         if let Some(mut pulled) = images.pulled(&reference.to_string()) {
-            pulled.tenants.remove(self.tenant());
+            pulled.tenants.remove(&self.tenant_key());
             pulled.is_public &= !access.is_public;
             images.record_pull(&reference.to_string(), &pulled);
         }
@@ -284,6 +284,10 @@ impl Lookup<'_> {
         let access = Access::check(&config.policy, &config.secrets, self.launch, reference).await?;
         access.check_addresses(&reference.registry).await?;
         Ok(access)
+    }
+
+    fn tenant_key(&self) -> String {
+        self.launch.params.labels.tenant_key().to_string()
     }
 
     fn tenant(&self) -> &str {

@@ -395,7 +395,8 @@ async fn poll_tokens(host: &Host, launch: &Launch) {
 
 /// Asks the servers which identities a task's connections use. If they refuse, the launcher will report that.
 async fn look_up_grants(host: &Host, launch: &Launch) -> Vec<TokenGrant> {
-    let _permit = host.identities.lookups.acquire(&launch.params.labels.tenant, "lookup", LOOKUPS_MAX).await;
+    let _permit =
+        host.identities.lookups.acquire_share(&launch.params.labels.tenant, "lookup", LOOKUPS_MAX).await;
     let attempt = launch.attempt;
     let values = loop {
         let secrets = host.config.secrets.clone();

@@ -128,9 +128,11 @@ impl State {
         self.starting.retain(|_, start| !start.has_downloads || start.since.elapsed() < DOWNLOAD_TIMEOUT);
 
         let has_room = |tenant: &str| {
-            let own = || self.starting.values().filter(|start| start.tenant == tenant);
-            own().filter(|start| !start.is_slow()).count() < starts_per_tenant
-                && own().count() < starts_per_tenant * SLOW_STARTS_FACTOR
+            let all = self.starting.values().map(|start| start.tenant.as_str());
+            let timely =
+                self.starting.values().filter(|start| !start.is_slow()).map(|start| start.tenant.as_str());
+            berth_shares::has_room(tenant, timely, starts_per_tenant)
+                && berth_shares::has_room(tenant, all, starts_per_tenant * SLOW_STARTS_FACTOR)
         };
         let turn = self.waiting.iter().position(|(tenant, _)| has_room(tenant))?;
         let (tenant, mut launches) = self.waiting.remove(turn)?;
@@ -138,6 +140,9 @@ impl State {
         if !launches.is_empty() {
             self.waiting.push_back((tenant.clone(), launches));
         }
+        // This was the turn of the tenant's whole group. The sort is stable.
+        let group = berth_shares::holder(&tenant);
+        self.waiting.make_contiguous().sort_by_key(|(other, _)| berth_shares::is_member(other, group));
 
         let files = &queued.launch.params.files;
         let has_downloads = files.iter().any(|file| matches!(file.source, FileSource::Download { .. }));

@@ -112,8 +112,6 @@ struct Plan<'a> {
     variables: Vec<String>,
     /// An environment links to its interpreter, and would break if that were replaced by another version.
     interpreters: Vec<PathBuf>,
-    /// Distinguishes a tenant from a deleted one of the same name.
-    tenant_user: Option<u32>,
 }
 
 /// Where the builder learns which packages to install.
@@ -235,7 +233,7 @@ impl PythonTasks {
 
     fn cache_entry(&self, launch: &Launch, inputs: &impl Serialize) -> Result<PathBuf, Error> {
         let key = sha256(&serde_json::to_string(inputs)?);
-        Ok(self.config.cache.join(format!("{}.{key}", launch.params.labels.tenant)))
+        Ok(self.config.cache.join(format!("{}.{key}", launch.params.labels.tenant_key())))
     }
 
     /// Adds the environment with the program's dependencies, if it has any.
@@ -301,7 +299,6 @@ impl PythonTasks {
             find_links: if uses_defaults { config.find_links.as_slice() } else { &[] },
             variables: settings,
             interpreters: self.interpreters(),
-            tenant_user: launch.params.tenant_user,
         };
         let output = builder_dir.join(BUILD_DIR);
         let error_file = builder_dir.join(ERROR_FILE);

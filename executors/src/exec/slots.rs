@@ -142,8 +142,9 @@ impl Slots {
         }
 
         // Idle slots count toward no quota, so they must not accumulate.
+        let group = berth_shares::holder(&launch.params.labels.tenant);
         let is_own =
-            |position: &usize| state.idle[*position].reusable.key.tenant == launch.params.labels.tenant;
+            |position: &usize| berth_shares::is_member(&state.idle[*position].reusable.key.tenant, group);
         let own: Vec<usize> = (0..state.idle.len()).filter(is_own).collect();
         if own.len() >= SPARE_SLOTS_PER_TENANT {
             state.end_idle(own[0]);

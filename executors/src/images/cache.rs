@@ -3,11 +3,13 @@
 //! ```text
 //! TENANT.HASH/layer/       a complete layer, with `info.json` and `users.json`; HASH covers all digests up to it
 //! TENANT.HASH/image.json   an image's description; HASH covers its name with a tag or a digest
+//! TENANT.HASH/used-by/     in a public entry, an empty file for each tenant that has used it
 //! public/HASH              a symlink to an entry that every tenant may use
 //! ```
 //!
 //! A tenant finds only its own entries and the public ones, so knowing a digest gives it nothing.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::symlink;
@@ -16,11 +18,13 @@ use std::time::SystemTime;
 
 use berth_shim::cache::{Lease, lock_unused};
 use berth_shim::image::{Image, LAYER_DIR, LayerInfo, UnpackedLayer, UserDatabases, digest_of};
+use berth_types::assignment::TenantKey;
 use berth_types::image_reference::Reference;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 const PUBLIC_DIR: &str = "public";
+const USED_BY_DIR: &str = "used-by";
 const IMAGE_FILE: &str = "image.json";
 const LAYER_INFO_FILE: &str = "info.json";
 const USERS_FILE: &str = "users.json";
@@ -54,6 +58,7 @@ fn hash(text: &str) -> String {
 #[derive(Debug, Clone)]
 pub(super) struct Cache {
     pub(super) dir: PathBuf,
+    /// The text of a [`TenantKey`].
     pub(super) tenant: String,
 }
 
@@ -77,6 +82,11 @@ impl Cache {
         if !is_public && self.public_entry(&key).as_ref() == Some(&lease.entry) {
             berth_durable::remove_file(&self.public_link(&key))?;
         }
+        let claims = lease.entry.join(USED_BY_DIR);
+        if !is_public && claims.exists() {
+            fs::remove_dir_all(claims)?;
+        }
+
         if read(&file).as_ref() != Some(description) {
             berth_durable::write_private_file(&file, &serde_json::to_vec(description)?)?;
         }
@@ -124,10 +134,22 @@ impl Cache {
         let mut entries = [self.own_entry(key)].into_iter().chain(self.public_entry(key));
         let lease = Lease::acquire(&entries.find(|entry| entry.join(file).exists())?).ok()?;
         let contents = read(&lease.entry.join(file))?;
+        if lease.entry != self.own_entry(key) {
+            // Without the record, the entry may have to be pulled again after its owner is erased.
+            let _ = self.record_use(&lease.entry);
+        }
         Some((lease, contents))
     }
 
+    fn record_use(&self, entry: &Path) -> io::Result<()> {
+        let dir = entry.join(USED_BY_DIR);
+        fs::create_dir_all(&dir)?;
+        File::create(dir.join(&self.tenant)).map(drop)
+    }
+
     fn publish(&self, key: &str) -> io::Result<()> {
+        self.record_use(&self.own_entry(key))?;
+
         let link = self.public_link(key);
         fs::create_dir_all(self.dir.join(PUBLIC_DIR))?;
         remove_if_present(&link)?;
@@ -172,7 +194,7 @@ fn remove_if_present(file: &Path) -> io::Result<()> {
 #[derive(Debug)]
 pub struct CacheEntry {
     pub path: PathBuf,
-    /// The tenant that has pulled it.
+    /// The name of the tenant that has pulled it.
     pub tenant: String,
     pub bytes: u64,
     /// The number of files and directories in the layer, or 0 for a description.
@@ -189,7 +211,7 @@ pub fn cache_entries(dir: &Path) -> Vec<CacheEntry> {
     }
 
     let describe = |path: PathBuf| {
-        let (tenant, _) = path.file_name()?.to_str()?.rsplit_once('.')?;
+        let (tenant, _) = path.file_name()?.to_str()?.split_once('.')?;
         let metadata = path.metadata().ok()?;
         let layer = path.join(LAYER_DIR);
         let info: LayerInfo = read(&layer.join(LAYER_INFO_FILE)).unwrap_or_default();
@@ -209,6 +231,37 @@ pub fn cache_entries(dir: &Path) -> Vec<CacheEntry> {
     entries
 }
 
+/// Withdraws the claims of erased tenants on an entry of the cache. Returns true if it was theirs alone, in which case
+/// the caller must delete it.
+///
+/// # Errors
+/// Returns an error if the entry cannot be read or changed.
+pub fn release_cache_entry(entry: &Path, erased: &BTreeSet<TenantKey>) -> io::Result<bool> {
+    let is_erased = |path: &Path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        TenantKey::of_entry(&name).is_some_and(|tenant| erased.contains(&tenant))
+    };
+    let claims: Vec<PathBuf> = match fs::read_dir(entry.join(USED_BY_DIR)) {
+        Ok(files) => files.map(|file| file.map(|file| file.path())).collect::<io::Result<_>>()?,
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Vec::new()
+        }
+        Err(error) => return Err(error),
+    };
+
+    // The last claims go with the entry, so that an interrupted erasure finds it again.
+    let (withdrawn, remaining): (Vec<PathBuf>, Vec<PathBuf>) =
+        claims.into_iter().partition(|claim| is_erased(claim));
+    if remaining.is_empty() {
+        return Ok(is_erased(entry) || !withdrawn.is_empty());
+    }
+
+    for claim in withdrawn {
+        berth_durable::remove_file(&claim)?;
+    }
+    Ok(false)
+}
+
 /// Deletes the layers of all tenants that no task uses, by way of the unused path `trash`. Returns true if there
 /// were any.
 pub(super) fn evict_unused_layers(dir: &Path, trash: &Path) -> io::Result<bool> {
@@ -222,4 +275,35 @@ pub(super) fn evict_unused_layers(dir: &Path, trash: &Path) -> io::Result<bool> 
         has_evicted = true;
     }
     Ok(has_evicted)
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_types::id::TenantId;
+
+    use super::*;
+
+    #[test]
+    fn public_entry_stays_until_its_last_user_is_erased() {
+        let dir = tempfile::tempdir().unwrap();
+        let tenant = |id| TenantKey { name: "acme".into(), id: TenantId(id) };
+        let cache = |id| Cache { dir: dir.path().to_owned(), tenant: tenant(id).to_string() };
+        let finds = |id, key: &str| cache(id).find::<u32>(key, Path::new("file")).is_some();
+        let must_go =
+            |key: &str, id| release_cache_entry(&cache(1).own_entry(key), &[tenant(id)].into()).unwrap();
+
+        for key in ["private", "unshared", "shared"] {
+            fs::create_dir(cache(1).own_entry(key)).unwrap();
+            fs::write(cache(1).own_entry(key).join("file"), "7").unwrap();
+        }
+        cache(1).publish("unshared").unwrap();
+        cache(1).publish("shared").unwrap();
+        assert!(!finds(2, "private") && !must_go("private", 2));
+        assert!(finds(3, "shared") && !must_go("shared", 3));
+        assert!(finds(2, "shared"));
+
+        assert!(must_go("private", 1) && must_go("unshared", 1));
+        assert!(!must_go("shared", 1));
+        assert!(must_go("shared", 2));
+    }
 }

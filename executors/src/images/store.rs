@@ -106,7 +106,7 @@ impl Store {
 
         let mut delays = RETRY_DELAYS.into_iter();
         let image = loop {
-            let permit = self.limits.acquire(&cache.tenant, "lookup", LOOKUPS_PER_TENANT).await;
+            let permit = self.limits.acquire_share(&cache.tenant, "lookup", LOOKUPS_PER_TENANT).await;
             let failure =
                 match helper::describe(&self.program, access.source(reference), known_digest.clone()).await {
                     Ok(image) => break image,
@@ -234,7 +234,8 @@ impl Store {
             let (lease, info) = match self.layer(launch, &key).await {
                 Some(found) => found,
                 None => {
-                    let _permit = self.limits.acquire(&cache.tenant, "download", DOWNLOADS_PER_TENANT).await;
+                    let _permit =
+                        self.limits.acquire_share(&cache.tenant, "download", DOWNLOADS_PER_TENANT).await;
                     tracing::info!(image = %name, tenant = cache.tenant, bytes = layer.bytes, "pulling a layer");
                     let dir = scratch.0.join(&key);
                     let unpacked =
@@ -339,7 +340,7 @@ impl Store {
     }
 
     fn cache(&self, launch: &Launch) -> Cache {
-        Cache { dir: self.dir.clone(), tenant: launch.params.labels.tenant.clone() }
+        Cache { dir: self.dir.clone(), tenant: launch.params.labels.tenant_key().to_string() }
     }
 }
 

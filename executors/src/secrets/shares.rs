@@ -93,10 +93,10 @@ impl Shares {
 
     /// Checks that a charge fits into its tenant's share.
     pub(super) fn check(&self, new: &Charge) -> Result<(), SecretError> {
-        let all = || self.0.values().chain([new]);
-        let total: u64 = all().map(|charge| charge.bytes).sum();
-        let own: u64 = all().filter(|charge| charge.tenant == new.tenant).map(|charge| charge.bytes).sum();
-        if own <= CAPACITY.saturating_sub(total) { Ok(()) } else { Err(SecretError::OverShare) }
+        let free = CAPACITY.saturating_sub(self.0.values().map(|charge| charge.bytes).sum());
+        let usage = self.0.values().map(|charge| (charge.tenant.as_str(), charge.bytes));
+        let room = berth_shares::room(&new.tenant, usage, |held| free.saturating_sub(held) / 2);
+        if new.bytes <= room { Ok(()) } else { Err(SecretError::OverShare) }
     }
 
     pub(super) fn insert(&mut self, dir: &SecretDir, charge: Charge) {
@@ -138,6 +138,7 @@ mod tests {
         }
         let mut shares = Shares::load(tmpfs.path());
         assert_eq!(shares.check(&charge("evil", 16)), Err(SecretError::OverShare));
+        assert_eq!(shares.check(&charge("evil--child", 16)), Err(SecretError::OverShare));
         assert_eq!(shares.check(&charge("good", 16)), Ok(()));
         shares.remove(&dir(0).0);
         assert_eq!(shares.check(&charge("evil", 16)), Ok(()));

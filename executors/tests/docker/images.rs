@@ -9,7 +9,7 @@ use berth_executors::docker::Config;
 use berth_executors::executor::{Event, Executor, Launch, Program};
 use berth_executors::policy::{Grant, Policy, RegistryGrant, Tenants};
 use berth_executors::secrets::{SecretError, SecretSource, Secrets};
-use berth_types::id::AttemptHandle;
+use berth_types::id::{AttemptHandle, TenantId};
 use berth_types::reason::EndReason;
 use bollard::auth::DockerCredentials;
 use bollard::query_parameters::{PushImageOptions, RemoveImageOptions, TagImageOptions};
@@ -159,8 +159,37 @@ fn cached_private_image_runs_only_for_tenants_that_can_pull_it() {
 
     drop(registry);
     assert_eq!(agent.run_to_completion(&with_secret("good", Some("right"))).reason, EndReason::Succeeded);
-    assert!(agent.rejection(&with_secret("evil", None)).contains("cannot reach"));
+    let mut namesake = with_secret("good", None);
+    namesake.params.labels.tenant_id = TenantId(9);
+    assert!(agent.rejection(&namesake).contains("cannot reach"));
     let _ = fixture.engine(async |docker| docker.remove_image(&name, None::<RemoveImageOptions>, None).await);
+}
+
+#[test]
+fn erasure_removes_containers_and_then_the_image_that_nobody_else_has_pulled() {
+    let Some(fixture) = DockerFixture::new() else { return };
+    let (_registry, address) = Registry::start(fixture.path());
+    let name = push(&fixture, &address);
+    let policy = Policy { registries: vec![grant(&address, &["good"])], ..Policy::default() };
+    let secrets = Secrets::new("/nowhere".into(), Some(Arc::new(Logins)));
+    let mut agent = Agent::new(Config { policy, secrets, ..fixture.config() });
+    let [first, second] = [1, 2].map(|id| {
+        let mut launch = launch(&fixture, "good", &name);
+        launch.params.labels.tenant_id = TenantId(id);
+        launch.params.container.pull_secret = Some("right".to_owned());
+        assert_eq!(agent.run_to_completion(&launch).reason, EndReason::Succeeded);
+        launch.params.labels.tenant_key()
+    });
+
+    let eraser = agent.executor.eraser().unwrap();
+    fixture.engine(async |docker| {
+        eraser.erase([first].into()).await.unwrap();
+        assert!(docker.inspect_image(&name).await.is_ok());
+
+        eraser.erase([second].into()).await.unwrap();
+        assert!(docker.inspect_image(&name).await.is_err());
+    });
+    assert!(fixture.containers().is_empty());
 }
 
 #[test]

@@ -14,6 +14,7 @@ use berth_shim::log::Stream;
 use berth_shim::record::{RUN_FILE, Record, RunRecord};
 use berth_test_support::{require_root, require_variable};
 use berth_types::id::AttemptHandle;
+use berth_types::id::TenantId;
 use berth_types::job_spec::{Network, PackageIndex, Python, PythonEntry};
 use berth_types::model::UserIds;
 use berth_types::reason::{EndReason, FailureSource};
@@ -154,9 +155,9 @@ assert not os.path.exists(os.environ['CACHE'])
 subprocess.run(['alpha'], check=True)";
     let Some(node) = Node::sandboxed() else { return };
     let mut agent = node.fixture.start();
-    for (tenant, builds) in [("a", 1), ("a", 1), ("b", 2), ("b", 2)] {
+    for (tenant, builds) in [(1, 1), (1, 1), (2, 2), (2, 2)] {
         let mut launch = node.launch(code(CHECKS, &["alpha"]));
-        launch.params.labels.tenant = tenant.to_owned();
+        launch.params.labels.tenant_id = TenantId(tenant);
         launch.params.env.push(("CACHE".to_owned(), node.path("venvs").display().to_string()));
         assert_eq!(node.run(&mut agent, &launch), "tool 2\n");
         assert_eq!((node.requests(), node.environments()), (2 * builds, builds));

@@ -181,6 +181,13 @@ impl Connection {
         }
     }
 
+    /// Like [`Connection::authenticate`], for a tenant, whose group has one owner's limit.
+    pub fn authenticate_tenant(&self, tenant: &str) {
+        if !self.is_authenticated() {
+            self.0.limiter.table().authenticate_tenant(self.0.key, tenant);
+        }
+    }
+
     pub fn is_authenticated(&self) -> bool {
         self.0.outcome.is_authenticated()
     }

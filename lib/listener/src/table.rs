@@ -117,6 +117,14 @@ impl Table {
         self.evict_excess();
     }
 
+    pub(crate) fn authenticate_tenant(&mut self, key: Key, tenant: &str) {
+        let usage = self.count_by_owner.iter().map(|(owner, count)| (owner.as_str(), *count as u64));
+        let limit = self.limits.per_owner as u64;
+        if berth_shares::room(tenant, usage, |held| limit.saturating_sub(held)) > 0 {
+            self.authenticate(key, Some(tenant));
+        }
+    }
+
     pub(crate) fn authenticate(&mut self, key: Key, owner: Option<&str>) {
         let owned = owner.and_then(|owner| self.count_by_owner.get(owner)).copied().unwrap_or(0);
         if self.authenticated.len() >= self.limits.authenticated || owned >= self.limits.per_owner {

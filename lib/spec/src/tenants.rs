@@ -33,7 +33,7 @@ object! {
     TenantFields, "tenant" {
         /// Tenant name, unique in the cluster.
         required name: Name;
-        /// Parent tenant.
+        /// Parent tenant. For a name such as `shop--acme`, the default is `shop`.
         optional parent: Name;
         /// Fair-share weight relative to sibling tenants.
         optional weight: Amount = "1";
@@ -118,7 +118,9 @@ fn tenant(fields: &TenantFields) -> Option<TenantInTree> {
     let amounts = |slot: &Slot<Amounts>| slot.value().map(|amounts| amounts.0.clone()).unwrap_or_default();
     let mut tenant = TenantInTree::new(&fields.name.value()?.0);
     tenant.set_weight_milli(fields.weight.value()?.0);
-    tenant.parent = fields.parent.value().map(|name| name.0.clone()).unwrap_or_default();
+    if let Some(parent) = fields.parent.value() {
+        tenant.parent.clone_from(&parent.0);
+    }
     tenant.spec.limit = amounts(&fields.limit);
     tenant.spec.notify = fields.notify.value().map(|list| list.0.clone()).unwrap_or_default();
     tenant.policy.guarantee = amounts(&fields.guarantee);

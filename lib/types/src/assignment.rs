@@ -4,13 +4,14 @@
 //! it from the state on demand; it is never stored.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
-use crate::id::{AttemptHandle, RunId};
+use crate::id::{AttemptHandle, RunId, TenantId};
 use crate::job_spec::{Container, ExecutorKind, Python, RuntimeOptions, SecurityOptions, ServiceTask};
-use crate::model::{RunOrigin, Writes};
+use crate::model::{RunOrigin, Tenant, Writes};
 use crate::reason::EndReason;
 use crate::time::Millis;
 
@@ -81,7 +82,7 @@ pub struct Launch {
     /// The digest to which the container's image is pinned, as `sha256:<hex>`. It is `None` until a node has resolved the
     /// image's name.
     pub image_digest: Option<String>,
-    /// The name of the directory that was uploaded with the spec.
+    /// The name of the directory that was uploaded with the spec: its owner's [`TenantKey`], a dot and its digest.
     pub upload: Option<String>,
     /// Files to create in the working directory before the attempt starts.
     pub files: Vec<LaunchFile>,
@@ -146,6 +147,40 @@ canonical!(Launch {
     28: image_digest,
     40: freeze_limit,
 });
+
+/// How a node identifies the owner of files and routes, written as `NAME.ID`. The ID keeps them from a later tenant
+/// of the same name. Policies and shares go by the name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TenantKey {
+    pub name: String,
+    pub id: TenantId,
+}
+
+impl TenantKey {
+    pub fn of(tenant: &Tenant) -> TenantKey {
+        TenantKey { name: tenant.name.clone(), id: tenant.id }
+    }
+
+    /// Returns the owner of a directory entry named `NAME.ID` or `NAME.ID.REST`.
+    pub fn of_entry(entry: &str) -> Option<TenantKey> {
+        let mut parts = entry.split('.');
+        let name = parts.next()?.to_owned();
+        let id = parts.next()?.parse().ok()?;
+        Some(TenantKey { name, id })
+    }
+}
+
+impl fmt::Display for TenantKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.name, self.id)
+    }
+}
+
+impl Labels {
+    pub fn tenant_key(&self) -> TenantKey {
+        TenantKey { name: self.tenant.clone(), id: self.tenant_id }
+    }
+}
 
 /// An attempt's part in service discovery (`docs/adr/0121`).
 #[derive(Debug, Clone, PartialEq, Eq)]

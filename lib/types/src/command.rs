@@ -23,12 +23,12 @@ use crate::encoding::Bytes;
 use crate::encoding::canonical::canonical;
 use crate::id::{
     AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, NotificationHandle, RequestId, RunId,
-    SessionId, TaskHandle, TokenHash,
+    SessionId, TaskHandle, TenantId, TokenHash,
 };
 use crate::job_spec::{JobSpec, Values};
 use crate::kv::KvWrite;
 use crate::model::{
-    AuditEvent, Drain, JobSource, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope, UserIds,
+    AuditEvent, DataHost, Drain, JobSource, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope, UserIds,
 };
 use crate::time::business::BusinessCalendar;
 use crate::time::{Millis, Timestamp};
@@ -45,7 +45,7 @@ pub use mask::UpdateMask;
 pub use report::{AttemptReport, AttemptUpdate, NodeReport, RecoveredAttempt, RecoveredAttempts};
 pub use scale::{ProviderCall, ProviderResponse, Scale};
 pub use service::{HealthReport, ServiceAction, ServiceDecision};
-pub use shares::{Reserve, TenantInTree, TenantSpec};
+pub use shares::{DeleteScope, Reserve, TenantInTree, TenantSpec};
 
 /// The maximum number of state transitions per command. Remaining work is continued by a later command.
 pub const TRANSITIONS_MAX: usize = 4_096;
@@ -58,10 +58,26 @@ pub enum Command {
     ApplyTenants {
         tenants: Vec<(TenantInTree, UpdateMask)>,
         force: bool,
+        /// The tenant of the admin who asks, and who may change only its descendants. `None` for an operator.
+        admin: Option<String>,
     },
-    /// Deletes a tenant that owns nothing.
+    /// Deletes a tenant, reserves its name, and begins to erase its data.
     DeleteTenant {
         name: String,
+        scope: DeleteScope,
+        /// If set, the name must belong to this tenant.
+        id: Option<TenantId>,
+        /// The tenant whose admin makes the request, or `None` for an operator.
+        admin: Option<String>,
+    },
+    /// Allows a new tenant to take the name of a deleted one.
+    ReleaseTenantName {
+        name: String,
+    },
+    /// Records that a host has deleted the files of all erasures up to and including the number `through`.
+    ConfirmErasures {
+        host: DataHost,
+        through: u64,
     },
     /// Reserves node capacity for pending tasks and preempts the attempts that occupy it.
     Reserve(Vec<Reserve>),
@@ -351,8 +367,8 @@ canonical!(enum Command {
     19: DeleteJob { 1: tenant, 2: job },
     20: RetryRun(retry),
     21: MarkTask(mark),
-    22: ApplyTenants { 1: tenants, 2: force },
-    23: DeleteTenant { 1: name },
+    22: ApplyTenants { 1: tenants, 2: force, 3: admin },
+    23: DeleteTenant { 1: name, 2: scope, 3: id, 4: admin },
     24: Reserve(changes),
     25: SetIntervals(intervals),
     27: KillRun { 1: run },
@@ -406,13 +422,20 @@ canonical!(enum Command {
     301: ExpireSessions(sessions),
     360: StartBackups,
     361: RecordBackup(as_of),
+    400: ReleaseTenantName { 1: name },
+    401: ConfirmErasures { 1: host, 2: through },
 });
 
 impl Command {
+    /// Returns an operator's command to delete whichever tenant has this name.
+    pub fn delete_tenant(name: &str, scope: DeleteScope) -> Command {
+        Command::DeleteTenant { name: name.to_owned(), scope, id: None, admin: None }
+    }
+
     /// Returns a command that creates these tenants or replaces all of their settings.
     pub fn replace_tenants(tenants: Vec<TenantInTree>, force: bool) -> Command {
         let tenants = tenants.into_iter().map(|tenant| (tenant, UpdateMask::all())).collect();
-        Command::ApplyTenants { tenants, force }
+        Command::ApplyTenants { tenants, force, admin: None }
     }
 }
 

@@ -8,7 +8,7 @@ use berth_transfer_spec::tree::Tree;
 use crate::assignment::{Labels, Launch, Limits, Program};
 use crate::blob::Digest;
 use crate::command::{Command, ImageReport, Registration, TenantInTree, TenantSpec, UpdateMask};
-use crate::id::{AttemptHandle, JournalId, RunId};
+use crate::id::{AttemptHandle, JournalId, RunId, TenantId};
 use crate::job_spec::template::Template;
 use crate::job_spec::{
     Calendar, Container, ControlFlow, Count, ExecutorKind, FakeProgram, JobSpec, Metadata, OnDisconnect,
@@ -24,7 +24,11 @@ impl Command {
     pub fn apply_tenant(spec: TenantSpec) -> Command {
         let defaults = TenantInTree::new(&spec.name);
         let mask = UpdateMask::of(&["weight", "limit", "notify"]);
-        Command::ApplyTenants { tenants: vec![(TenantInTree { spec, ..defaults }, mask)], force: false }
+        Command::ApplyTenants {
+            tenants: vec![(TenantInTree { spec, ..defaults }, mask)],
+            force: false,
+            admin: None,
+        }
     }
 }
 
@@ -155,6 +159,7 @@ pub fn test_launch(program: Program) -> Launch {
         freeze_limit: None,
         labels: Labels {
             tenant: "t".to_owned(),
+            tenant_id: TenantId::DEFAULT,
             job: "j".to_owned(),
             run: RunId(7),
             task: "a".to_owned(),

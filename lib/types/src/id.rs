@@ -91,6 +91,47 @@ handle!(
     SessionId(u64)
 );
 
+/// The identity of a tenant, which no other tenant of the cluster ever has (`docs/adr/0192`). Files and caches outside the
+/// state go by it, because a name can be released, and handles repeat if a backup is restored twice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+pub struct TenantId(pub u64);
+
+canonical!(TenantId(_));
+
+impl TenantId {
+    /// The identity of the tenant `default`.
+    pub const DEFAULT: TenantId = TenantId(0);
+
+    /// Returns the identity of a tenant that is created in this cluster epoch. Epochs are Unix times in seconds.
+    pub fn new(cluster_epoch: u64, handle: TenantHandle) -> TenantId {
+        TenantId((cluster_epoch << u32::BITS) | u64::from(handle))
+    }
+
+    /// Returns the tenant's handle. After a restore, another tenant may have it.
+    pub fn handle(self) -> TenantHandle {
+        TenantHandle(u32::try_from(self.0 & u64::from(u32::MAX)).expect("32 bits fit"))
+    }
+}
+
+impl fmt::Display for TenantId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for TenantId {
+    type Err = ParseTenantIdError;
+
+    fn from_str(text: &str) -> Result<Self, ParseTenantIdError> {
+        let id = u64::from_str_radix(text, 16).map(TenantId).map_err(|_| ParseTenantIdError)?;
+        if id.to_string() == text { Ok(id) } else { Err(ParseTenantIdError) }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("invalid tenant ID: expected 16 lowercase hexadecimal digits")]
+pub struct ParseTenantIdError;
+
 /// The position of an entry in the replicated log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct EntryId {
@@ -280,6 +321,17 @@ mod tests {
             assert!(prefix.range().contains(&id), "{length}");
             assert!(prefix.range().start().to_string().starts_with(&text[..length]));
             assert!(prefix.range().end().to_string().starts_with(&text[..length]));
+        }
+    }
+
+    #[test]
+    fn tenant_id_has_one_spelling() {
+        let id = TenantId::new(2, TenantHandle(10));
+        assert_eq!("000000020000000a".parse(), Ok(id));
+        assert_eq!(id.handle(), TenantHandle(10));
+
+        for text in ["", "20000000a", "000000020000000A", "+00000020000000a"] {
+            assert_eq!(text.parse::<TenantId>(), Err(ParseTenantIdError), "{text}");
         }
     }
 

@@ -49,7 +49,8 @@ pub use lineage::{
     WINDOWS_PER_PAGE, Window,
 };
 pub use node::{
-    Drain, ExecutorStatus, Isolation, Node, NodeFacts, NodeState, RemovedNode, Unhealthy, Volume, Writes,
+    Drain, ExecutorStatus, Isolation, Node, NodeFacts, NodeState, RemovedNode, Unhealthy, Volume, VolumeDir,
+    Writes,
 };
 pub use notification::{
     DatasetEvent, FailureStreak, MissCause, MissStreak, Notification, NotificationEvent, NotificationState,
@@ -74,8 +75,8 @@ pub use task::{
     TaskState, Usage,
 };
 pub use tenant::{
-    Claim, DEFAULT_TENANT, Preemption, PreemptionCause, RecentUsage, RequestClass, Reservation,
-    ReservationKind, Tenant, TenantDay, TenantPolicy, USAGE_RETENTION_DAYS,
+    Claim, DEFAULT_TENANT, DataHost, Deletion, Preemption, PreemptionCause, RecentUsage, RequestClass,
+    Reservation, ReservationKind, Tenant, TenantContents, TenantDay, TenantPolicy, USAGE_RETENTION_DAYS,
 };
 pub use timer::Timer;
 pub use version::{Author, JobSource, JobVersion};

@@ -71,6 +71,7 @@ spelled!(
     ContainerRuntime,
     DateState,
     Dst,
+    ErasureState,
     ErrorCode,
     ExecutorKind,
     FileKind,

@@ -96,6 +96,7 @@ pub fn from_rejection(rejection: &Rejection) -> ErrorDetail {
         Rejection::UnknownNode(_) => ErrorCode::UnknownNode,
         Rejection::NeverFits { .. } => ErrorCode::NeverFits,
         Rejection::Invalid(_) => ErrorCode::Invalid,
+        Rejection::Denied(_) => ErrorCode::Denied,
         Rejection::Full { .. } | Rejection::OverShare { .. } => ErrorCode::Full,
         // Only agents get these rejections. Both map to `StaleEpoch`, which makes the agent open a new
         // session.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use berth_types::command::{TenantInTree, TenantSpec, UpdateMask};
-use berth_types::model::TenantPolicy;
+use berth_types::model::{TenantContents, TenantPolicy};
 use berth_types::name::NameKind;
 use berth_types::resources::{MEMORY, NamedResources};
 use prost::Message;
@@ -22,6 +22,12 @@ const AMOUNT_MAX: u64 = 10u64.pow(15);
 const MEMORY_MAX: u64 = 10u64.pow(18);
 /// Maximum size of a request's mask times its number of tenants. Each tenant gets a copy in one log entry.
 const MASKS_BYTES_MAX: usize = 1 << 20;
+
+pub fn contents_to_proto(contents: &TenantContents) -> v1::TenantContents {
+    let TenantContents { jobs, active_runs, finished_runs, volumes, secrets, tokens, blobs, blob_bytes } =
+        *contents;
+    v1::TenantContents { jobs, active_runs, finished_runs, volumes, secrets, tokens, blobs, blob_bytes }
+}
 
 /// Converts the updates of one request, with defaults for unset fields. The state machine checks the merged
 /// tenants.
@@ -71,7 +77,7 @@ fn fields(tenant: &v1::TenantSpec) -> Fields {
 
 fn from_proto(tenant: v1::TenantSpec) -> Result<TenantInTree, Error> {
     check_name(&tenant.name, NameKind::Object, "name")?;
-    let parent = tenant.parent.unwrap_or_default();
+    let parent = tenant.parent.unwrap_or_else(|| TenantInTree::new(&tenant.name).parent);
     if !parent.is_empty() {
         check_name(&parent, NameKind::Object, "parent")?;
     }

@@ -6,7 +6,7 @@ use berth_types::assignment::{
 use berth_types::command::reply::Rejection;
 use berth_types::command::{AttemptReport, AttemptUpdate};
 use berth_types::fixtures::test_options;
-use berth_types::id::{AttemptHandle, RunId};
+use berth_types::id::{AttemptHandle, RunId, TenantId};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     AllowFailure, CatchUp, Condition, ConditionKind, Constraint, Container, ControlFlow, Count, Deadline,
@@ -606,6 +606,7 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
     let labels = (name(), name(), any::<u128>(), name(), any::<u32>(), any::<u32>()).prop_map(
         |(tenant, job, run, task, index, number)| Labels {
             tenant,
+            tenant_id: TenantId(number.into()),
             job,
             run: RunId(run),
             task,

@@ -10,7 +10,7 @@ use crate::segment::list::{self, Row, TaskTag};
 /// Selects attempts of one run.
 #[derive(Debug, Clone, Copy)]
 pub struct AttemptFilter<'a> {
-    pub tenant: &'a str,
+    pub tenant_key: &'a str,
     /// The full run ID.
     pub run: &'a str,
     /// Segments that are entirely older than this are skipped.
@@ -24,7 +24,7 @@ impl AttemptFilter<'_> {
     /// Returns one source for each matching attempt that has stored output, in order of placement. Reads at most one
     /// chunk per stream, and returns `None` if there are more than `streams_max` streams.
     pub fn find(&self, catalog: &Catalog, streams_max: usize) -> Option<Vec<Source>> {
-        let group = RetentionGroup::Output(self.tenant.to_owned());
+        let group = RetentionGroup::Output(self.tenant_key.to_owned());
         let may_match = TaskTag::matcher(self.run, self.task, self.index);
         let segments = catalog
             .segments()
@@ -91,11 +91,11 @@ mod tests {
                     .collect(),
             )
         };
-        let all = AttemptFilter { tenant: "acme", run: "r", since_ms: 0, task: None, index: None };
+        let all = AttemptFilter { tenant_key: "acme", run: "r", since_ms: 0, task: None, index: None };
         assert_eq!(handles(all, 3), Some(vec![0, 2, 3]));
         assert_eq!(handles(all, 2), None);
         assert_eq!(handles(AttemptFilter { task: Some("load"), ..all }, 1), Some(vec![0]));
         assert_eq!(handles(AttemptFilter { index: Some(1), ..all }, 2), Some(vec![2]));
-        assert_eq!(handles(AttemptFilter { tenant: "other", ..all }, 3), Some(Vec::new()));
+        assert_eq!(handles(AttemptFilter { tenant_key: "other", ..all }, 3), Some(Vec::new()));
     }
 }

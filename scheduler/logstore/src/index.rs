@@ -9,7 +9,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
@@ -26,11 +26,17 @@ pub const DIR: &str = "index";
 /// The version of the indexer protocol and the index format. Change it whenever the messages or the index
 /// fields change, or the rules for splitting lines and words, detecting log levels or grouping errors. An
 /// index with another version is rebuilt, and an indexer with another version refuses to start.
-pub const FORMAT: &str = "1";
+pub const FORMAT: &str = "2";
 /// An indexer that takes longer than this to respond is considered hung.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for a response beyond the request's own timeout.
 const GRACE: Duration = Duration::from_millis(500);
+
+/// Returns the path of the file that requests a purge. The indexer normally only marks the lines of deleted segments.
+/// While this file exists, it rewrites the index without them, and then deletes the file.
+pub fn purge_request_path(segments_dir: &Path) -> PathBuf {
+    segments_dir.join(DIR).join("purge")
+}
 
 /// The number of indexed bytes of each segment.
 pub type Coverage = BTreeMap<SegmentId, u32>;

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use berth_shares::Usage;
+
 use crate::catalog::LogSegment;
 use crate::chunk::Weight;
 use crate::segment::{RetentionGroup, SegmentId};
@@ -17,10 +19,19 @@ const SEGMENTS_MIN: u64 = 16;
 pub struct Limits {
     /// How long a segment is retained after its newest line.
     pub retention_ms: u64,
+    /// The size limit for the output of a tenant and those that are named after it, and again for their history.
     pub per_group: Weight,
     /// The size limit across all retention groups. When it is exceeded, segments of the largest group are
     /// evicted first.
     pub total: Weight,
+}
+
+/// The segments of one kind of retention group.
+#[derive(Default)]
+struct Retained<'a> {
+    usage: Usage<'a>,
+    /// By tenant, oldest first.
+    segments: BTreeMap<&'a str, VecDeque<&'a LogSegment>>,
 }
 
 impl Default for Limits {
@@ -44,22 +55,27 @@ impl Limits {
     ) -> Vec<SegmentId> {
         let mut to_evict = Vec::new();
         let mut total = 0;
-        let mut groups: BTreeMap<&RetentionGroup, (Weight, VecDeque<&LogSegment>)> = BTreeMap::new();
+        // Output and history are limited separately.
+        let mut kinds: [Retained<'a>; 2] = Default::default();
         for segment in segments {
             if segment.last.newest_ms.saturating_add(self.retention_ms) <= now_ms {
                 to_evict.push(segment.name.id);
                 continue;
             }
-            let (weight, segments) = groups.entry(&segment.name.group).or_default();
-            *weight += segment.last.weight;
+
+            let group = &segment.name.group;
+            let kind = &mut kinds[usize::from(matches!(group, RetentionGroup::History(_)))];
+            kind.usage.add(group.tenant(), segment.last.weight);
+            kind.segments.entry(group.tenant()).or_default().push_back(segment);
             total += segment.last.weight;
-            segments.push_back(segment);
         }
-        while let Some((weight, segments)) = groups.values_mut().max_by_key(|(weight, _)| *weight)
-            && (*weight > self.per_group || total > self.total)
-            && let Some(oldest) = segments.pop_front()
+
+        while let Some(kind) = kinds.iter_mut().max_by_key(|kind| kind.usage.largest())
+            && let Some((weight, tenant)) = kind.usage.largest()
+            && (weight > self.per_group || total > self.total)
+            && let Some(oldest) = kind.segments.get_mut(tenant).and_then(VecDeque::pop_front)
         {
-            *weight -= oldest.last.weight;
+            kind.usage.subtract(tenant, oldest.last.weight);
             total -= oldest.last.weight;
             to_evict.push(oldest.name.id);
         }
@@ -83,6 +99,10 @@ mod tests {
             noisy(),
             noisy(),
         ];
+        evictions_among(groups, limits, now_ms)
+    }
+
+    fn evictions_among(groups: [RetentionGroup; 5], limits: Limits, now_ms: u64) -> Vec<u64> {
         let segment = |(id, retention_group)| LogSegment {
             name: SegmentName { id: SegmentId(id), group: retention_group },
             last: ChunkEntry { weight: 10, newest_ms: id, ..ChunkEntry::default() },
@@ -102,5 +122,16 @@ mod tests {
     #[test]
     fn expired_segments_are_evicted_first() {
         assert_eq!(to_evict(Limits { per_group: 30, total: 30, retention_ms: 100 }, 101), [0, 1]);
+    }
+
+    #[test]
+    fn children_share_one_quota_and_the_largest_loses_first() {
+        let groups = ["b", "b", "a--x", "a--y", "a--y"].map(|tenant| RetentionGroup::Output(tenant.into()));
+        for (per_group, total) in [(20, 50), (50, 40)] {
+            assert_eq!(
+                evictions_among(groups.clone(), Limits { per_group, total, retention_ms: 100 }, 5),
+                [3]
+            );
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use crate::chunk::{Chunk, Fragment, Kind, Source};
 use crate::level::{self, Level};
 use crate::results::LineId;
-use crate::segment::{ChunkEntry, SegmentName};
+use crate::segment::{ChunkEntry, SegmentName, split_tenant_key};
 use crate::text;
 
 /// A queryable attribute of a line, other than its text and time.
@@ -14,6 +14,7 @@ pub enum Field {
     Kind,
     Level,
     Tenant,
+    TenantId,
     Job,
     Run,
     Task,
@@ -25,10 +26,11 @@ pub enum Field {
 }
 
 /// Each field with its name in queries, in variant order.
-pub const FIELDS: [(Field, &str); 11] = [
+pub const FIELDS: [(Field, &str); 12] = [
     (Field::Kind, "kind"),
     (Field::Level, "level"),
     (Field::Tenant, "tenant"),
+    (Field::TenantId, "tenant_id"),
     (Field::Job, "job"),
     (Field::Run, "run"),
     (Field::Task, "task"),
@@ -42,6 +44,7 @@ pub const FIELDS: [(Field, &str); 11] = [
 #[derive(Debug, Clone)]
 pub struct LogLine<'a> {
     pub tenant: &'a str,
+    pub tenant_id: &'a str,
     pub fragment: &'a Fragment,
     /// The offset of the line in its stream.
     pub offset: u64,
@@ -60,17 +63,17 @@ impl<'a> LogLine<'a> {
     ) -> impl Iterator<Item = (LineId, LogLine<'a>)> {
         (0..).zip(raw_lines(chunk)).map(move |(number, (fragment, offset, bytes))| {
             let id = LineId { time_ms: fragment.time_ms, segment: segment.id, start, end, number };
-            (id, LogLine::new(segment.group.tenant(), fragment, offset, bytes))
+            (id, LogLine::new(segment.group.tenant_key(), fragment, offset, bytes))
         })
     }
 
-    pub(crate) fn nth(tenant: &'a str, chunk: &'a Chunk, number: u32) -> Option<LogLine<'a>> {
+    pub(crate) fn nth(tenant_key: &'a str, chunk: &'a Chunk, number: u32) -> Option<LogLine<'a>> {
         raw_lines(chunk)
             .nth(number as usize)
-            .map(|(fragment, offset, bytes)| LogLine::new(tenant, fragment, offset, bytes))
+            .map(|(fragment, offset, bytes)| LogLine::new(tenant_key, fragment, offset, bytes))
     }
 
-    fn new(tenant: &'a str, fragment: &'a Fragment, offset: u64, bytes: &'a [u8]) -> LogLine<'a> {
+    fn new(tenant_key: &'a str, fragment: &'a Fragment, offset: u64, bytes: &'a [u8]) -> LogLine<'a> {
         let text = text::plain(bytes);
         let is_cause = fragment.has_cause
             && (offset..offset.saturating_add(bytes.len() as u64)).contains(&fragment.last_non_whitespace());
@@ -82,7 +85,8 @@ impl<'a> LogLine<'a> {
             Kind::Event | Kind::Audit => Level::Info,
         };
         let group = (level == Level::Error).then(|| crc32c::crc32c(level::pattern(&text).as_bytes()));
-        LogLine { tenant, fragment, offset, text, level, group }
+        let (tenant, tenant_id) = split_tenant_key(tenant_key);
+        LogLine { tenant, tenant_id, fragment, offset, text, level, group }
     }
 
     /// Returns the value of a field, or `None` if it does not apply to this line.
@@ -92,6 +96,7 @@ impl<'a> LogLine<'a> {
             Field::Kind => source.kind().as_str().into(),
             Field::Level => self.level.as_str().into(),
             Field::Tenant => self.tenant.into(),
+            Field::TenantId => self.tenant_id.into(),
             Field::Job => source.job.as_str().into(),
             Field::Run => source.run.as_str().into(),
             Field::Task => source.task.as_str().into(),

@@ -83,8 +83,8 @@ impl<'a> Hits<'a> {
         if self.cached.as_ref().is_none_or(|(position, _)| *position != (id.segment, id.start)) {
             self.cached = Some(((id.segment, id.start), self.catalog.chunk(id.segment, id.start, id.end)?));
         }
-        let tenant = self.catalog.segment(id.segment)?.name.group.tenant();
-        LogLine::nth(tenant, &self.cached.as_ref()?.1, id.number).filter(|line| self.query.matches(line))
+        let tenant_key = self.catalog.segment(id.segment)?.name.group.tenant_key();
+        LogLine::nth(tenant_key, &self.cached.as_ref()?.1, id.number).filter(|line| self.query.matches(line))
     }
 }
 
@@ -113,9 +113,10 @@ impl<'a> Context<'a> {
         if Instant::now() >= self.deadline {
             return None;
         }
+        let tenant_key = self.catalog.segment(segment)?.name.group.tenant_key();
         let stream = self.streams.entry((segment, key));
         let stream = stream.or_insert_with(|| {
-            Stream::find(&self.catalog.around(segment, CONTEXT_SEGMENTS), line.tenant, source, 0)
+            Stream::find(&self.catalog.around(segment, CONTEXT_SEGMENTS), tenant_key, source, 0)
         });
         let lines = |fragment: Fragment| -> Vec<String> {
             line::split(&fragment).map(|(_, bytes)| text::plain(bytes).into()).collect()

@@ -12,7 +12,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 pub use list::ChunkEntry;
-pub use name::{RetentionGroup, SegmentId, SegmentName};
+pub(crate) use name::split_tenant_key;
+pub use name::{RetentionGroup, SegmentId, SegmentName, tenant_key};
 
 use crate::chunk::Chunk;
 

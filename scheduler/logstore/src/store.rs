@@ -127,6 +127,28 @@ impl Store {
         }
     }
 
+    /// Durably deletes all segments of the selected groups, including those that are unreadable.
+    ///
+    /// # Errors
+    /// Fails if any of their files may remain.
+    pub fn erase(&mut self, is_erased: impl Fn(&RetentionGroup) -> bool) -> io::Result<()> {
+        self.open.retain(|group, _| !is_erased(group));
+
+        let dir = &self.catalog.dir;
+        for name in SegmentName::list(dir)?.into_iter().filter(|name| is_erased(&name.group)) {
+            self.catalog.segments.remove(&name.id);
+
+            // The segment goes last, because a retry finds the chunk list only through it.
+            let list_path = name.list_path(dir);
+            if list_path.try_exists()? {
+                fs::remove_file(list_path)?;
+            }
+            fs::remove_file(name.path(dir))?;
+        }
+
+        File::open(dir)?.sync_all()
+    }
+
     fn new_id(&self, now_ms: u64) -> SegmentId {
         loop {
             let id = SegmentId::new(now_ms, RandomState::new().hash_one(()));

@@ -26,8 +26,8 @@ struct Span {
 
 impl Stream {
     /// Locates the chunks of a stream. Chunks that are entirely older than `since_ms` may be omitted.
-    pub fn find(catalog: &Catalog, tenant: &str, source: &Source, since_ms: u64) -> Stream {
-        let group = RetentionGroup::Output(tenant.to_owned());
+    pub fn find(catalog: &Catalog, tenant_key: &str, source: &Source, since_ms: u64) -> Stream {
+        let group = RetentionGroup::Output(tenant_key.to_owned());
         let stream_key = source.stream_key();
         let mut spans = Vec::new();
         for segment in catalog

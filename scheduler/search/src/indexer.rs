@@ -10,10 +10,10 @@ use arc_swap::ArcSwapOption;
 use berth_logstore::catalog::{Catalog, LogSegment};
 use berth_logstore::chunk::{Fragment, Weight};
 use berth_logstore::disk::Disk;
-use berth_logstore::index::{Coverage, DIR, FORMAT};
+use berth_logstore::index::{Coverage, DIR, FORMAT, purge_request_path};
 use berth_logstore::line::LogLine;
 use berth_logstore::segment::Reader;
-use tantivy::indexer::{IndexWriterOptions, LogMergePolicy};
+use tantivy::indexer::{IndexWriterOptions, LogMergePolicy, NoMergePolicy};
 use tantivy::{Index, IndexWriter, Result, Term};
 
 use crate::schema::{self, Fields};
@@ -55,14 +55,7 @@ impl Indexer {
                 (Index::create_in_dir(&dir, fields.schema.clone())?, Coverage::new())
             }
         };
-        schema::register_tokenizer(&index);
-        let options =
-            IndexWriterOptions::builder().memory_budget_per_thread(WRITER_MEMORY_BYTES).num_merge_threads(1);
-        let writer = index.writer_with_options(options.build())?;
-        let mut merges = LogMergePolicy::default();
-        merges.set_max_docs_before_merge(MERGED_LINES_MAX);
-        merges.set_del_docs_ratio_before_merge(0.5);
-        writer.set_merge_policy(Box::new(merges));
+        let writer = open_writer(&index)?;
         Ok(Indexer { segments_dir: segments_dir.to_owned(), fields, writer, covered, added: 0 })
     }
 
@@ -72,10 +65,15 @@ impl Indexer {
         loop {
             let snapshot = Snapshot::new(self.writer.index(), self.fields.clone(), self.covered.clone())?;
             latest.store(Some(Arc::new(snapshot)));
-            self.index_until_commit(due)?;
+
+            let must_purge = self.index_until_commit(due)?;
             let mut commit = self.writer.prepare_commit()?;
             commit.set_payload(&serde_json::to_string(&(FORMAT, &self.covered))?);
             commit.commit()?;
+            if must_purge {
+                self.writer = purge(self.writer, &self.segments_dir)?;
+            }
+
             due = Instant::now() + COMMIT_INTERVAL;
             if std::mem::take(&mut self.added) < COMMIT_WEIGHT_MAX {
                 thread::sleep(POLL_INTERVAL);
@@ -84,8 +82,11 @@ impl Indexer {
     }
 
     /// Indexes new log chunks, newest segment first, until enough data or time has accumulated for a commit.
-    fn index_until_commit(&mut self, due: Instant) -> Result<()> {
+    /// Returns true if a purge was requested.
+    fn index_until_commit(&mut self, due: Instant) -> Result<bool> {
         loop {
+            // Check this first, so that the catalog lacks the segments that were deleted before the request.
+            let must_purge = purge_request_path(&self.segments_dir).try_exists()?;
             let catalog = Catalog::read(&self.segments_dir)?;
             let deleted =
                 self.covered.extract_if(.., |segment, covered| catalog.length_of(*segment) < *covered);
@@ -100,8 +101,10 @@ impl Indexer {
             for segment in segments.into_iter().rev().filter(|_| has_space) {
                 self.add(&catalog, segment)?;
             }
-            if has_deleted || self.added >= COMMIT_WEIGHT_MIN || (self.added > 0 && Instant::now() >= due) {
-                return Ok(());
+
+            let is_due = self.added >= COMMIT_WEIGHT_MIN || (self.added > 0 && Instant::now() >= due);
+            if must_purge || has_deleted || is_due {
+                return Ok(must_purge);
             }
             thread::sleep(POLL_INTERVAL);
         }
@@ -127,6 +130,51 @@ impl Indexer {
         }
         Ok(())
     }
+}
+
+fn open_writer(index: &Index) -> Result<IndexWriter> {
+    schema::register_tokenizer(index);
+
+    let options =
+        IndexWriterOptions::builder().memory_budget_per_thread(WRITER_MEMORY_BYTES).num_merge_threads(1);
+    let writer = index.writer_with_options(options.build())?;
+    writer.set_merge_policy(Box::new(merge_policy()));
+    Ok(writer)
+}
+
+fn merge_policy() -> LogMergePolicy {
+    let mut policy = LogMergePolicy::default();
+    policy.set_max_docs_before_merge(MERGED_LINES_MAX);
+    policy.set_del_docs_ratio_before_merge(0.5);
+    policy
+}
+
+/// Rewrites each index segment that has deleted lines, so that their words leave the disk. Returns a new writer,
+/// because only closing the old one waits for its background merges.
+fn purge(writer: IndexWriter, segments_dir: &Path) -> Result<IndexWriter> {
+    writer.wait_merging_threads()?;
+
+    // Tantivy keeps a segment's files while any of its metadata is in memory, so open the index afresh and hold only IDs.
+    let dir = segments_dir.join(DIR);
+    let index = Index::open_in_dir(&dir)?;
+    let segments = index.searchable_segment_metas()?.into_iter();
+    let with_deletes: Vec<_> = segments.filter(|meta| meta.has_deletes()).map(|meta| meta.id()).collect();
+
+    let mut writer = open_writer(&index)?;
+    writer.set_merge_policy(Box::new(NoMergePolicy));
+    for segment in with_deletes {
+        writer.merge(&[segment]).wait()?;
+    }
+    writer.set_merge_policy(Box::new(merge_policy()));
+
+    let collected = writer.garbage_collect_files().wait()?;
+    if let Some(file) = collected.failed_to_delete_files.first() {
+        return Err(io::Error::other(format!("cannot delete {}", file.display())).into());
+    }
+
+    fs::File::open(dir)?.sync_all()?;
+    fs::remove_file(purge_request_path(segments_dir))?;
+    Ok(writer)
 }
 
 /// Opens the index and reads how much of each log segment it covers. Returns `None` if its format or

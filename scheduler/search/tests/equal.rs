@@ -31,7 +31,7 @@ const LINES: [&str; 7] = [
     "",
     "----",
 ];
-const TERMS: [&str; 17] = [
+const TERMS: [&str; 18] = [
     "reset",
     "\"connection reset\"",
     "conn*",
@@ -41,6 +41,7 @@ const TERMS: [&str; 17] = [
     "level:error",
     "kind:audit,event",
     "tenant:a",
+    "tenant_id:2",
     "job:etl-*",
     "run:r1",
     "task:t2",
@@ -101,7 +102,7 @@ fn assert_equal(process: &mut Process, store: &Store, text: &str) -> u64 {
 fn index_matches_full_scan_for_all_term_pairs() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = Store::open(dir.path(), Limits::default()).unwrap();
-    for (tenant, fragments) in [("a", 0..150), ("b", 150..300), ("", 300..320)] {
+    for (tenant, fragments) in [("a", 0..150), ("b@2", 150..300), ("", 300..320)] {
         write(&mut store, tenant, fragments);
     }
     let mut process = start(&store);
@@ -156,4 +157,43 @@ fn index_recovers_from_kills_corruption_and_deletions() {
     kill_process(pid, Signal::CONT).unwrap();
     wait_for_index(&mut process, &store);
     assert_equal(&mut process, &store, "reset");
+}
+
+/// Returns the number of lines with this word in the index's files, including lines that are marked as deleted.
+fn stored_lines(store: &Store, word: &str) -> u64 {
+    let index = tantivy::Index::open_in_dir(store.catalog().dir().join(index::DIR)).unwrap();
+    let term = tantivy::Term::from_field_text(index.schema().get_field("words").unwrap(), word);
+    index.reader().unwrap().searcher().doc_freq(&term).unwrap()
+}
+
+#[test]
+fn purge_removes_the_words_of_erased_lines_from_the_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = Store::open(dir.path(), Limits::default()).unwrap();
+    write(&mut store, "a@1", 0..50);
+    let fragment = Fragment { text: b"marker".into(), ..Fragment::default() };
+    store.add(&RetentionGroup::Output("a@2".into()), Chunk::batch([fragment]), NOW_MS).unwrap();
+
+    let mut process = start(&store);
+    wait_for_index(&mut process, &store);
+    let kept = assert_equal(&mut process, &store, "reset");
+
+    store.erase(|group| group.tenant_id() == "2").unwrap();
+    wait_for_index(&mut process, &store);
+    assert_eq!(stored_lines(&store, "marker"), 1, "a deleted line is only marked");
+
+    let request = index::purge_request_path(dir.path());
+    fs::write(&request, "").unwrap();
+    let started = Instant::now();
+    while request.exists() {
+        process.covered().expect("the indexer is running");
+        assert!(started.elapsed() < WAIT_MAX, "the index was not purged");
+        thread::sleep(Duration::from_millis(20));
+    }
+
+    let files = fs::read_dir(dir.path().join(index::DIR)).unwrap().map(|entry| entry.unwrap().path());
+    let dictionaries = files.filter(|file| file.extension().is_some_and(|extension| extension == "term"));
+    assert_eq!(dictionaries.count(), 1, "the old term dictionary is deleted");
+    assert_eq!(stored_lines(&store, "marker"), 0);
+    assert_eq!(assert_equal(&mut process, &store, "reset"), kept);
 }

@@ -18,7 +18,7 @@ use berth_state::State;
 use berth_types::command::{Command, RecoveredAttempt, RecoveredAttempts};
 use berth_types::encoding::stored;
 use berth_types::id::{AttemptHandle, NodeEpoch};
-use berth_types::model::{RecoveryState, Run, RunState, Step, Volume};
+use berth_types::model::{RecoveryState, Run, RunState, Step, Volume, VolumeDir};
 use futures_util::StreamExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -327,9 +327,15 @@ impl Agents for Api {
         if view.state.is_frozen() {
             return Err(Status::unavailable("the restored cluster has not recovered all its runs yet"));
         }
+
+        let is_ownerless = |dir: &&String| {
+            Volume::parse_dir_name(dir)
+                .is_some_and(|dir| view.state.tenant_id(dir.tenant) != Some(dir.tenant_id))
+        };
+        let ownerless_volumes = dirs.names.iter().filter(is_ownerless).cloned().collect();
         let owners =
             dirs.names.into_iter().filter_map(|name| owner(&view.state, &name).map(|owner| (name, owner)));
-        Ok(Response::new(agent::RunDirOwnersReply { owners: owners.collect() }))
+        Ok(Response::new(agent::RunDirOwnersReply { owners: owners.collect(), ownerless_volumes }))
     }
 
     async fn inspect(
@@ -372,12 +378,13 @@ fn log_assignments(session: &Span, log: &Log, message: &agent::ToAgent) {
 }
 
 fn owner(state: &State, dir: &str) -> Option<agent::RunDirOwner> {
-    if let Some((tenant, name, number)) = Volume::parse_dir_name(dir) {
-        let volume = state.tables().volumes().get(&(state.tenant_named(tenant)?, name.to_owned()))?;
+    if let Some(VolumeDir { tenant, name, tenant_id, number }) = Volume::parse_dir_name(dir) {
+        let volume = state.tables().volumes().get(&(state.tenant_with_id(tenant_id)?, name.to_owned()))?;
         return (volume.number == number)
             .then(|| agent::RunDirOwner { tenant: tenant.to_owned(), in_use: true });
     }
     let run = state.run(state.run_with_id(Run::id_of_dir(dir)?)?);
-    let in_use = !matches!(run.state, RunState::Ended { .. }) && run.dir_name() == dir;
+    let in_use = !matches!(run.state, RunState::Ended { .. })
+        && run.dir_name(state.tenant(state.job(run.job).tenant)) == dir;
     Some(agent::RunDirOwner { tenant: state.tenant(state.job(run.job).tenant).name.clone(), in_use })
 }

@@ -1,8 +1,10 @@
 //! Authorizes each request, and gives its handler access to the server's subsystems.
 
+use std::future::poll_fn;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::Registry;
@@ -28,7 +30,7 @@ use crate::auth::sso::{SignIn, Sso};
 use crate::auth::vault::Vault;
 use crate::auth::{
     Access, Action, Caller, ConnectionSecurity, Grant, Identity, Resource, Role, Scope, TokenUse, authorize,
-    check_role, check_token,
+    check_role, check_token, find_valid_token,
 };
 use crate::blobs::BlobStore;
 use crate::leader::runner::Connections;
@@ -79,6 +81,13 @@ impl Authorizer {
         let access = request.extensions().get::<Access>();
         let access = access
             .ok_or_else(|| error_status(ErrorCode::Internal, "the request bypassed the auth middleware"))?;
+
+        // The middleware saw only the headers. A client can delay the body until another tenant has its tenant's name.
+        if let Some(token) = access.caller().token {
+            let log = &self.0.log;
+            find_valid_token(log, &log.latest().state, token).map_err(|error| failed(&error.detail()))?;
+        }
+
         let span = Span::current();
         if let Resource::Tenant(tenant) = resource {
             span.record("tenant", tenant);
@@ -147,6 +156,18 @@ impl Authorized<'_> {
         self.grant.caller().role
     }
 
+    /// Returns the tenant whose descendants the caller may change, or `None` for an operator, who may change all.
+    pub(super) fn delegated_admin(&self) -> Result<Option<String>, Status> {
+        match (check_role(self.grant.caller(), Action::Operate), self.caller_scope().top()) {
+            (Ok(()), _) => Ok(None),
+            (Err(_), Some(tenant)) => Ok(Some(tenant.to_owned())),
+            (Err(denied), None) => Err(error_status(
+                ErrorCode::Denied,
+                format!("{denied}, or an admin token of a parent tenant"),
+            )),
+        }
+    }
+
     /// Returns `true` if the caller's role also permits `action`.
     pub(super) fn may(&self, action: Action) -> bool {
         check_role(self.grant.caller(), action).is_ok()
@@ -206,12 +227,21 @@ impl Authorized<'_> {
         let granted = self.scope().clone();
         Box::pin(async move {
             let Some(token) = token else { return std::future::pending().await };
-            let is_valid = || {
-                check_token(&log, token)
-                    .is_ok_and(|caller| granted.names().all(|name| caller.scope.includes(name)))
-            };
-            while is_valid() {
-                tokio::time::sleep(TOKEN_CHECK_INTERVAL).await;
+            let tenant_records = || log.latest().state.tables().tenants().len();
+            loop {
+                let known = tenant_records();
+                if !still_covers(&log, token, &granted) {
+                    return;
+                }
+
+                // A new tenant may reuse a granted name, so it must be checked before the stream's next item. Streams
+                // poll this future before each item, so it needs no waker.
+                let tenant_added =
+                    poll_fn(|_| if tenant_records() == known { Poll::Pending } else { Poll::Ready(()) });
+                tokio::select! {
+                    () = tenant_added => {}
+                    () = tokio::time::sleep(TOKEN_CHECK_INTERVAL) => {}
+                }
             }
         })
     }
@@ -235,7 +265,10 @@ impl Authorized<'_> {
     /// space, so that it cannot block another's requests by using their keys first.
     pub(super) fn scoped_key(&self, key: RequestId) -> RequestId {
         let Some(tenant) = self.caller_scope().top() else { return key };
-        hash_to_key("tenant", &[key.0.to_be_bytes().as_slice(), tenant.as_bytes()].concat())
+
+        // The ID keeps a tenant from getting the replies of an earlier one with its name.
+        let id = self.server.log.latest().state.tenant_id(tenant).unwrap_or_default();
+        hash_to_key("tenant", format!("{:x}/{id}/{tenant}", key.0).as_bytes())
     }
 
     /// Proposes a command on behalf of the caller and waits for its reply.
@@ -257,6 +290,17 @@ impl Authorized<'_> {
         span.record("run", run_logging::run_of_reply(&reply).map(display));
         Ok((index, reply))
     }
+}
+
+/// Returns true if a token is valid and has access to the granted tenants. Deleted descendants do not count, so that
+/// erasing one does not end its ancestors' streams.
+fn still_covers(log: &Log, token: TokenHash, granted: &Scope) -> bool {
+    let Ok(caller) = check_token(log, token) else { return false };
+    let view = log.latest();
+
+    let is_deleted_descendant =
+        |name: &str| granted.top() != Some(name) && view.state.tenant_named(name).is_none();
+    granted.names().all(|name| caller.scope.includes(name) || is_deleted_descendant(name))
 }
 
 /// The subsystems that a handler can access once its request is authorized.

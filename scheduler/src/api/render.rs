@@ -18,7 +18,7 @@ use berth_state::State;
 use berth_types::resources::Resources;
 
 pub(super) use batch::{batch, batch_kind, batch_summary, latest_batches, planned_backfill, planned_repair};
-pub(super) use cluster::{instances, node, notification, pools, tenant, tenant_usage, tenant_with_shares};
+pub(super) use cluster::{instances, node, notification, pools, tenant, tenant_with_shares};
 pub(super) use event::run_event;
 pub(super) use explanation::{plan, why};
 pub(super) use job::{job, next_scheduled_times, outcomes};

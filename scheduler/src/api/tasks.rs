@@ -104,7 +104,8 @@ impl Tasks for Api {
         })?;
         let (source, run) = admitted.locate(request.task.take().unwrap_or_default()).await?;
         admitted.check_upload_access(&run)?;
-        let files = Files { attempt: source.attempt.0, run_dir: run.dir_name(), request: Some(request) };
+        let files =
+            Files { attempt: source.attempt.0, run_dir: admitted.run_dir(&run)?, request: Some(request) };
         let inspection = admitted.inspection(&source, Purpose::Files(files)).await?;
         let parts = unfold(Some((inspection, admitted.revoked())), |open| async {
             let (mut inspection, mut revoked) = open?;
@@ -208,6 +209,13 @@ impl Authorized<'_> {
              that tenant"
         );
         Err(error_status(ErrorCode::Denied, message))
+    }
+
+    fn run_dir(&self, run: &Run) -> Result<String, Status> {
+        let view = self.server.log.latest();
+        let expired = || error_status(ErrorCode::UnknownRun, format!("run `{}` not found", run.id));
+        let job = view.state.tables().jobs().get(run.job).ok_or_else(expired)?;
+        Ok(run.dir_name(view.state.tenant(job.tenant)))
     }
 
     async fn inspection(&self, source: &AttemptLocation, purpose: Purpose) -> Result<Inspection, Status> {

@@ -2,21 +2,22 @@
 
 mod audit;
 mod calendars;
+mod erasure;
 mod queue;
 mod secrets;
 mod semaphores;
 mod sso;
 mod tokens;
+mod usage;
 
 use berth_proto::convert::tenant;
 use berth_proto::v1::tenants_server::Tenants;
 use berth_proto::{time, v1};
-use berth_state::metering;
 use berth_types::command::Command;
-use berth_types::model::{FileLocation, USAGE_RETENTION_DAYS};
+use berth_types::model::FileLocation;
 use tonic::{Request, Response, Status};
 
-use super::{Api, find_tenant, invalid, malformed, pagination, parse_idempotency_key, render};
+use super::{Api, find_tenant, malformed, pagination, parse_idempotency_key, render};
 use crate::auth::Resource;
 
 #[tonic::async_trait]
@@ -25,12 +26,13 @@ impl Tenants for Api {
         &self,
         request: Request<v1::ApplyTenantsRequest>,
     ) -> Result<Response<v1::ApplyTenantsReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
+        let admin = admitted.delegated_admin()?;
         let tenants = tenant::all_from_proto(request.tenants, request.update_mask).map_err(malformed)?;
         let (index, _) = admitted
             .write(
                 parse_idempotency_key(&request.idempotency_key)?,
-                Command::ApplyTenants { tenants, force: request.force },
+                Command::ApplyTenants { tenants, force: request.force, admin },
             )
             .await?;
         Ok(Response::new(v1::ApplyTenantsReply { index }))
@@ -40,45 +42,53 @@ impl Tenants for Api {
         &self,
         request: Request<v1::DeleteTenantRequest>,
     ) -> Result<Response<v1::DeleteTenantReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
+        erasure::delete(&admitted, request).await.map(Response::new)
+    }
+
+    async fn erase(
+        &self,
+        request: Request<v1::EraseTenantRequest>,
+    ) -> Result<Response<v1::EraseTenantReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
+        erasure::erase(&admitted, request).await.map(Response::new)
+    }
+
+    async fn get_erasure(
+        &self,
+        request: Request<v1::GetErasureRequest>,
+    ) -> Result<Response<v1::GetErasureReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
+        erasure::get(&admitted, request).await.map(Response::new)
+    }
+
+    async fn list_erasures(
+        &self,
+        request: Request<v1::ListErasuresRequest>,
+    ) -> Result<Response<v1::ListErasuresReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
+        erasure::list(&admitted, request).await.map(Response::new)
+    }
+
+    async fn release_name(
+        &self,
+        request: Request<v1::ReleaseTenantNameRequest>,
+    ) -> Result<Response<v1::ReleaseTenantNameReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let (index, _) = admitted
-            .write(
-                parse_idempotency_key(&request.idempotency_key)?,
-                Command::DeleteTenant { name: request.name },
-            )
-            .await?;
-        Ok(Response::new(v1::DeleteTenantReply { index }))
+        erasure::release_name(&admitted, request).await.map(Response::new)
     }
 
     async fn usage(
         &self,
         request: Request<v1::TenantUsageRequest>,
     ) -> Result<Response<v1::TenantUsageReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
-        let days = match request.days.into() {
-            0 => 7,
-            days @ 1..=USAGE_RETENTION_DAYS => days,
-            _ => return Err(invalid("days", "must be at most 35, the retention period in days")),
-        };
+        // A scope names only live tenants, so the report checks the requested one by its ancestry.
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
         let view = admitted.read(request.stale_ok).await?;
-        let top =
-            (!request.tenant.is_empty()).then(|| find_tenant(&view.state, &request.tenant)).transpose()?;
-        let usage = metering::RecentUsage::new(&view.state, days, admitted.server.log.time().time);
-        let first = pagination::parse_name(&request.page_token)?;
-        let seen = view.state.index().tenants().range(first..).filter(|(name, tenant)| {
-            admitted.caller_scope().includes(name) && view.state.index().quotas.is_within(**tenant, top)
-        });
-        let (tenants, next_page_token) = pagination::paginate(
-            seen,
-            pagination::size(request.page_size),
-            |&(_, tenant)| render::tenant_usage(&view.state, *tenant, &usage.total(*tenant)),
-            |(name, _)| pagination::name_token(name),
-        );
-        Ok(Response::new(v1::TenantUsageReply {
-            tenants,
-            next_page_token,
-            since: Some(time::timestamp(usage.since().0)),
-        }))
+
+        let caller = admitted.caller_scope().top().map(|name| find_tenant(&view.state, name)).transpose()?;
+        let now = admitted.server.log.clocks().cluster_time(&view.state);
+        Ok(Response::new(usage::report(&view.state, caller, &request, now)?))
     }
 
     async fn get(

@@ -203,13 +203,28 @@ impl Authenticator {
 
 /// Returns the caller that has the token with this hash. Requests and open streams are both checked here.
 pub(crate) fn check_token(log: &Log, hash: TokenHash) -> Result<Caller, AuthError> {
+    let view = log.latest();
+    let token = find_valid_token(log, &view.state, hash)?;
+    Ok(Caller { token: Some(hash), ..caller_from_token(&view.state, token) })
+}
+
+/// Like [`check_token`], without the cost of listing the caller's tenants. `state` must be the latest.
+pub(crate) fn find_valid_token<'a>(
+    log: &Log,
+    state: &'a State,
+    hash: TokenHash,
+) -> Result<&'a Token, AuthError> {
     if !log.is_fresher_than(STATE_AGE_MAX) {
         return Err(AuthError::CutOff);
     }
-    let view = log.latest();
-    match view.state.tables().tokens().get(&hash) {
-        Some(token) if log.is_token_expired(&view.state, token) => Err(AuthError::InvalidToken),
-        Some(token) => Ok(Caller { token: Some(hash), ..caller_from_token(&view.state, token) }),
+
+    // An erasure may take several log entries to remove its tenant's tokens.
+    let is_orphaned = |token: &Token| token.tenant.is_some_and(|tenant| state.tenant(tenant).is_deleted());
+    match state.tables().tokens().get(&hash) {
+        Some(token) if is_orphaned(token) || log.is_token_expired(state, token) => {
+            Err(AuthError::InvalidToken)
+        }
+        Some(token) => Ok(token),
         None if log.is_leader() => Err(AuthError::InvalidToken),
         None => Err(AuthError::StaleState),
     }

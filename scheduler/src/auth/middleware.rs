@@ -206,7 +206,10 @@ impl Guard {
 fn account(connection: &Connection, caller: Option<&Caller>, rule: Option<AccessRule>) -> Result<(), Status> {
     if let Some(caller) = caller {
         let subject = (caller.role != Role::Operator).then_some(caller.subject.as_str());
-        connection.authenticate(caller.scope.top().or(subject));
+        match caller.scope.top() {
+            Some(tenant) => connection.authenticate_tenant(tenant),
+            None => connection.authenticate(subject),
+        }
         return Ok(());
     }
     let bytes = if rule == Some(AccessRule::Public) { PUBLIC_REQUEST_BYTES } else { REJECTED_REQUEST_BYTES };

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::{Counter, Registry};
 use berth_proto::v1::ErrorCode;
+use berth_state::State;
 use berth_types::command::{Command, Origin};
+use berth_types::id::TokenHash;
 use berth_types::model::{AuditEvent, AuditEventKind};
 use berth_types::name::pluralize;
 
@@ -68,7 +70,8 @@ impl Rejections {
             let reports = self.tallies().take_due(Instant::now());
             reports.iter().for_each(Report::log);
             for report in reports {
-                if let Err(error) = log.write(Deadlines::from_now(), report.into_request()).await {
+                let request = report.into_request(&log.latest().state);
+                if let Err(error) = log.write(Deadlines::from_now(), request).await {
                     tracing::debug!(error = error.message, "cannot audit rejected requests");
                     // Without a leader, the remaining writes would fail too. Their log lines already exist.
                     if matches!(
@@ -108,6 +111,7 @@ struct Tally {
 #[derive(Debug)]
 struct Sample {
     sender: Sender,
+    token: Option<TokenHash>,
     method: String,
     reason: String,
 }
@@ -126,7 +130,8 @@ impl Tallies {
         tally.count += 1;
         let method = sanitize(rejection.method);
         let reason = sanitize(rejection.reason);
-        tally.latest = Some(Sample { sender, method, reason });
+        let token = rejection.caller.and_then(|caller| caller.token);
+        tally.latest = Some(Sample { sender, token, method, reason });
     }
 
     /// Returns the sender itself if there is room for it, and otherwise a key that it shares with others.
@@ -177,7 +182,7 @@ impl Report {
     }
 
     fn log(&self) {
-        let Sample { sender: Sender { subject, from, .. }, method, reason } = &self.latest;
+        let Sample { sender: Sender { subject, from, .. }, method, reason, .. } = &self.latest;
         let count = self.count;
         let includes_others = self.is_shared;
         tracing::warn!(from, caller = subject, method, reason, count, includes_others, "{}", self.action());
@@ -185,12 +190,20 @@ impl Report {
 
     /// The audit event belongs to the caller's tenant rather than the one that the request named, so that nobody can
     /// write to another tenant's audit log.
-    fn into_request(self) -> Request {
+    fn into_request(self, state: &State) -> Request {
         let action = self.action().to_owned();
-        let Sample { sender: Sender { tenant, subject, from }, method, reason } = self.latest;
+        let Sample { sender: Sender { tenant, subject, from }, token, method, reason } = self.latest;
+
+        // Reports are delayed, so the name may belong to a later tenant by now. Only operators see such a report.
+        let mut tenant = tenant.unwrap_or_default();
+        let is_token_gone = token.is_some_and(|hash| state.tables().tokens().get(&hash).is_none());
+        if is_token_gone && state.last_deleted(&tenant).is_some() {
+            tenant.clear();
+        }
+
         let others = if self.is_shared { ", including those of other senders" } else { "" };
         let audit_event = AuditEvent {
-            tenant: tenant.unwrap_or_default(),
+            tenant,
             action,
             object: String::new(),
             diff: vec![method, reason, format!("{}{others}", pluralize(self.count, "request"))],

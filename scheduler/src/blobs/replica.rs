@@ -70,7 +70,21 @@ impl Replica {
             let blob = Blob { digest: range.digest, size };
             batch.push(Part { blob, offset: part.offset, data: part.data });
         }
-        self.on_disk(tenant, move |disk| disk.write_batch(tenant, &batch)).await
+
+        let log = self.log.clone();
+        self.on_disk(tenant, move |disk| {
+            let written = disk.write_batch(tenant, &batch);
+            // The tenant may have been erased while this write was waiting for the disk.
+            erase_among(disk, &log, batch.iter().map(|part| (tenant, part.blob.digest)))?;
+            written
+        })
+        .await
+    }
+
+    /// See [`super::BlobStore::erase`]. This call blocks.
+    pub(super) fn erase(&self) -> io::Result<()> {
+        let files = self.disk.list()?;
+        erase_among(&self.disk, &self.log, files.complete.union(&files.partial).copied())
     }
 
     async fn read(
@@ -148,4 +162,20 @@ impl Replica {
         let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(threads.entry(top).or_insert_with(|| Arc::new(Semaphore::new(THREADS_PER_TENANT))))
     }
+}
+
+/// Durably deletes those of the blobs that belong to a deleted tenant and have no record.
+fn erase_among(disk: &Disk, log: &Log, keys: impl Iterator<Item = BlobKey>) -> io::Result<()> {
+    let view = log.latest();
+    let tables = view.state.tables();
+
+    let mut changed = BTreeSet::new();
+    for key @ (tenant, _) in keys {
+        if tables.tenants().get(&tenant).is_some_and(|record| record.is_deleted()) {
+            disk.remove_unless(key, || tables.blobs().get(&key).is_some())?;
+            changed.insert(tenant);
+        }
+    }
+
+    changed.into_iter().try_for_each(|tenant| disk.sync(tenant))
 }

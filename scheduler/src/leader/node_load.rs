@@ -38,10 +38,13 @@ impl NodeLoad {
     /// Returns the action to take for a node's message, which is `action` if the node is within its limits.
     pub(super) fn limit(&mut self, node: &str, action: Action, now: Millis) -> Action {
         let is_allowed = match &action {
-            Action::Report(_) if self.in_flight(node) >= REPORTS_MAX => return Action::Nothing,
+            Action::Report(_) | Action::ConfirmErasures { .. } if self.in_flight(node) >= REPORTS_MAX => {
+                return Action::Nothing;
+            }
             Action::Register(_) => self.in_flight(node) < PROPOSALS_MAX && self.try_start(node, now),
             Action::Welcome => self.try_start(node, now),
             Action::Report(_)
+            | Action::ConfirmErasures { .. }
             | Action::Health { .. }
             | Action::Load { .. }
             | Action::Nothing

@@ -25,6 +25,8 @@ impl Leader {
             (Purpose::LeaderTask(task), outcome) => {
                 self.tasks.on_outcome(task, outcome.map(|(entry, _)| entry), now);
             }
+            // If this was not applied, the agent is asked again after its next heartbeat.
+            (Purpose::ErasureConfirmation, _) => {}
             (Purpose::Registration(connection), Ok((entry, applied))) => {
                 self.on_registered(connection, entry, &applied.reply, now);
             }

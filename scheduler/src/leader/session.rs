@@ -8,7 +8,7 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Rejection;
 use berth_types::command::{NodeReport, Registration};
 use berth_types::id::{ClusterId, JournalId, NodeEpoch, NodeHandle};
-use berth_types::model::{DEFAULT_POOL, FileLocation, NodeState, POOL_ATTRIBUTE};
+use berth_types::model::{DEFAULT_POOL, DataHost, FileLocation, NodeState, POOL_ATTRIBUTE};
 use berth_types::name::NameKind;
 use prost::bytes::Bytes;
 
@@ -20,6 +20,8 @@ const PROTOCOL: u32 = 1;
 /// How long the agent of a removed node waits before reconnecting. It keeps trying because an operator may
 /// readmit the node.
 const REMOVED_RETRY_MS: u64 = 5_000;
+/// Maximum number of erased tenants in one message.
+const ERASURES_MAX: usize = 1_000;
 
 /// A session with an agent.
 #[derive(Debug)]
@@ -92,6 +94,11 @@ pub(super) enum Action {
     Load {
         node: NodeHandle,
         report: agent::LoadReport,
+    },
+    /// Record that the node has deleted the files of all erasures up to this number.
+    ConfirmErasures {
+        node: NodeHandle,
+        through: u64,
     },
     /// Send a rejection and close the session.
     Reject(Box<agent::Rejected>),
@@ -276,6 +283,9 @@ impl Session {
                 Action::Health { node, epoch, report }
             }
             (Some(from_agent::Message::Load(report)), Some((node, _))) => Action::Load { node, report },
+            (Some(from_agent::Message::TenantsErased(erased)), Some((node, _))) => {
+                Action::ConfirmErasures { node, through: erased.through }
+            }
             (_, _) => Action::reject(Code::Invalid, "unexpected message"),
         }
     }
@@ -407,6 +417,23 @@ impl Session {
         })
     }
 
+    /// Returns the oldest erasures that the node has not confirmed, unless its assignments are withheld.
+    pub(super) fn pending_erasures(&self, view: &View) -> Option<agent::EraseTenants> {
+        let (node, _) = self.served()?;
+        if self.assignment_override(view).is_some() {
+            return None;
+        }
+
+        let confirmed = view.state.confirmed_erasures(DataHost::Node(node));
+        let mut message = agent::EraseTenants::default();
+        for (number, tenant) in view.state.erasures_after(confirmed).take(ERASURES_MAX) {
+            message.tenants.push(agent::ErasedTenant { id: tenant.id.0, name: tenant.name.clone() });
+            message.through = number;
+        }
+
+        (!message.tenants.is_empty()).then_some(message)
+    }
+
     /// Returns the node's full desired state.
     pub(super) fn full_state(&self, view: &View, term: u64) -> Action {
         let Some((node, _)) = self.served() else { return Action::Nothing };
@@ -422,8 +449,7 @@ impl Session {
             FileLocation::Node(home) => home == node || journal(home) == own,
             FileLocation::Shared(_) => false,
         });
-        let volumes =
-            here.map(|((tenant, name), volume)| volume.dir_name(&view.state.tenant(*tenant).name, name));
+        let volumes = here.map(|((tenant, name), volume)| volume.dir_name(view.state.tenant(*tenant), name));
         let mut parts = DesiredStateBuilder::new(desired(view, term, true));
         let unknown = tables.unknown_volumes().get(&node).into_iter().flat_map(|dirs| dirs.iter().cloned());
         parts.retain_volumes(volumes.chain(unknown).collect());

@@ -8,7 +8,7 @@ use berth_proto::convert::facts;
 use berth_raft::entry::EntryId;
 use berth_raft::machine::StateMachine;
 use berth_types::command::reply::Applied;
-use berth_types::command::{Origin, Submit};
+use berth_types::command::{DeleteScope, Origin, Submit, TenantInTree};
 use berth_types::fixtures::{self, test_node, test_task};
 use berth_types::id::RequestId;
 use berth_types::job_spec::{JobSpec, Missed, OnDisconnect, Overlap, RuntimeOptions, Schedule, TaskSpec};
@@ -173,6 +173,44 @@ fn heartbeat_with_extreme_values_is_acknowledged() {
         agent::Heartbeat { boot_ms: u64::MAX, applied, time_ms: u64::MAX, maintenance_ms: u64::MAX };
     cluster.send(1, from_agent::Message::Heartbeat(heartbeat));
     assert!(matches!(cluster.sent.last().unwrap().1.message, Some(to_agent::Message::HeartbeatAck(_))));
+}
+
+#[test]
+fn erasure_is_repeated_across_leaders_until_the_node_confirms_it() {
+    let requested = |cluster: &mut Cluster| {
+        cluster.send(1, from_agent::Message::Heartbeat(agent::Heartbeat::default()));
+        match cluster.sent.pop().unwrap().1.message {
+            Some(to_agent::Message::EraseTenants(erasures)) => Some(erasures),
+            _ => None,
+        }
+    };
+    let erased = |through| from_agent::Message::TenantsErased(agent::TenantsErased { through });
+
+    let mut cluster = Cluster::new();
+    cluster.hello(1, |_| {});
+    cluster.apply_now(Command::apply_tenant(TenantInTree::new("acme").spec));
+    let id = cluster.machine.state().tenant_id("acme").unwrap();
+    assert_eq!(requested(&mut cluster), None);
+
+    cluster.apply_now(Command::delete_tenant("acme", DeleteScope::Tenant));
+    cluster.handle(Input::View(Arc::new(cluster.view.clone())));
+    cluster.advance(1_000);
+    let expected = Some(agent::EraseTenants {
+        tenants: vec![agent::ErasedTenant { id: id.0, name: "acme".into() }],
+        through: 1,
+    });
+    assert_eq!(requested(&mut cluster), expected);
+
+    cluster.leader = Leader::new(Config::default(), CLUSTER, 1, Arc::new(cluster.view.clone()), cluster.now);
+    cluster.hello(1, |hello| hello.epoch = 1);
+    cluster.send(1, erased(2));
+    assert_eq!(requested(&mut cluster), expected, "a node cannot confirm future erasures");
+
+    let index = cluster.index;
+    cluster.send(1, erased(1));
+    cluster.send(1, erased(1));
+    assert_eq!(cluster.index, index + 1, "a repeated confirmation is not proposed");
+    assert_eq!(requested(&mut cluster), None);
 }
 
 #[test]

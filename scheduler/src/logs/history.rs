@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use berth_logstore::catalog::{Catalog, LogSegment};
 use berth_logstore::chunk::{FRAGMENT_BYTES_MAX, Fragment, Kind, Source};
-use berth_logstore::segment::RetentionGroup;
+use berth_logstore::segment::{self, RetentionGroup};
 use berth_state::State;
 use berth_types::assignment::InstanceName;
 use berth_types::command::event::StateEvent;
@@ -17,6 +17,7 @@ use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 
 use super::segments::SegmentSource;
+use super::tenant;
 use super::writer::WriterHandle;
 use crate::auth::vault::{Mask, Vault};
 use crate::raft_log::Log;
@@ -30,7 +31,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(15);
 /// One line of history.
 #[derive(Debug, Default)]
 struct HistoryLine {
-    tenant: String,
+    tenant_key: String,
     source: Source,
     text: String,
 }
@@ -103,9 +104,9 @@ fn render_since(view: &View, index: u64, vault: Option<&Vault>) -> BTreeMap<Rete
     }
     all.sort_by_key(|(position, ..)| *position);
     let mut retention_groups: BTreeMap<RetentionGroup, Vec<Fragment>> = BTreeMap::new();
-    for ((offset, _), Timestamp(time_ms), HistoryLine { tenant, source, text }) in all {
+    for ((offset, _), Timestamp(time_ms), HistoryLine { tenant_key, source, text }) in all {
         let text = text[..text.floor_char_boundary(FRAGMENT_BYTES_MAX)].replace(['\n', '\r'], " ").into();
-        retention_groups.entry(RetentionGroup::History(tenant)).or_default().push(Fragment {
+        retention_groups.entry(RetentionGroup::History(tenant_key)).or_default().push(Fragment {
             source,
             offset,
             time_ms,
@@ -116,7 +117,7 @@ fn render_since(view: &View, index: u64, vault: Option<&Vault>) -> BTreeMap<Rete
     retention_groups
 }
 
-fn from_audit_event(AuditRecord { by, from, audit_event, .. }: &AuditRecord) -> HistoryLine {
+fn from_audit_event(AuditRecord { by, from, audit_event, tenant_id, .. }: &AuditRecord) -> HistoryLine {
     let from = if from.is_empty() { String::new() } else { format!(" ({from})") };
     let head = format!("{by}{from}: {} {}", audit_event.action, audit_event.object).trim_end().to_owned();
     let text = audit_event.diff.iter().fold(head, |text, line| text + "; " + line.trim());
@@ -127,8 +128,9 @@ fn from_audit_event(AuditRecord { by, from, audit_event, .. }: &AuditRecord) -> 
         Some(Object::Node) => source.node.clone_from(&audit_event.object),
         None => {}
     }
-    HistoryLine { tenant: audit_event.tenant.clone(), source, ..HistoryLine::default() }
-        .with_text(Kind::Audit, text)
+
+    let tenant_key = tenant_id.map(|id| segment::tenant_key(&audit_event.tenant, id)).unwrap_or_default();
+    HistoryLine { tenant_key, source, ..HistoryLine::default() }.with_text(Kind::Audit, text)
 }
 
 /// Renders a state event as a history line. Returns `None` if the event is not worth indexing, or if its
@@ -234,9 +236,8 @@ fn from_attempt_result(state: &State, handle: AttemptHandle, vault: Option<&Vaul
 
 impl HistoryLine {
     fn of_job(state: &State, job: JobHandle) -> Option<HistoryLine> {
-        let job = state.tables().jobs().get(job)?;
-        let source = Source { job: job.name.clone(), ..Source::default() };
-        Some(HistoryLine { tenant: state.tenant(job.tenant).name.clone(), source, text: String::new() })
+        let source = Source { job: state.tables().jobs().get(job)?.name.clone(), ..Source::default() };
+        Some(HistoryLine { tenant_key: tenant::key_of_job(state, job), source, text: String::new() })
     }
 
     fn of_run(state: &State, run: RunHandle) -> Option<HistoryLine> {

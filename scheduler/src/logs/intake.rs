@@ -126,8 +126,8 @@ impl Intake {
         for (position, part) in parts.iter().enumerate() {
             let instant = Instant::now();
             let can_mask =
-                |owner: &Owner<'_>| Mask::is_complete(state, owner.run, owner.placed, self.vault.as_deref());
-            let Some(Owner { tenant, run, source, has_failed, .. }) =
+                |owner: &Owner| Mask::is_complete(state, owner.run, owner.placed, self.vault.as_deref());
+            let Some(Owner { tenant_key, run, source, has_failed, .. }) =
                 Owner::of(state, &log_batch.node, part).filter(can_mask)
             else {
                 self.dropped.inc_by(part.data.len() as u64);
@@ -138,7 +138,7 @@ impl Intake {
                 .entry(state.index().quotas.top(state.job(state.run(run).job).tenant))
                 .or_insert(instant);
             if *full_at > instant + BURST {
-                throttled_tenants.insert(tenant);
+                throttled_tenants.insert(tenant_key);
                 continue;
             }
             // A mask can be large, so only the latest is kept.
@@ -162,7 +162,7 @@ impl Intake {
             let cost =
                 Duration::from_micros(weight * 1_000_000 / self.rate.max(1)).max(4 * instant.elapsed());
             *full_at = instant.max(*full_at) + cost;
-            let share = shares.entry(tenant.to_owned()).or_default();
+            let share = shares.entry(tenant_key).or_default();
             share.pieces.extend(pieces);
             share.parts.push((position, length as u64));
         }

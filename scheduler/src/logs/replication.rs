@@ -89,7 +89,7 @@ impl Replicator {
         loop {
             let offset = self.own.catalog().length_of(name.id);
             // Stop when the local copy is complete or has stopped growing. It stops growing if the segment
-            // exceeds the local limits or was deleted on the other member.
+            // exceeds the local limits, belongs to a deleted tenant, or was deleted on the other member.
             if offset >= length || before.replace(offset) >= Some(offset) {
                 return Some(());
             }

@@ -1,15 +1,15 @@
 //! Runs searches one at a time, and supervises the indexing process (`docs/adr/0035`).
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
+use std::{fs, io};
 
 use berth_daemon::metrics::{Component, Gauge};
 use berth_logstore::catalog::Catalog;
 use berth_logstore::chunk::Weight;
-use berth_logstore::index::{IndexRequest, Process};
+use berth_logstore::index::{IndexRequest, Process, purge_request_path};
 use berth_logstore::results::SearchResults;
 use berth_logstore::search;
 use berth_types::id::TenantHandle;
@@ -21,6 +21,7 @@ use super::segments::SegmentSource;
 /// Minimum size of the log store for indexing. Smaller stores can be scanned quickly and need no index.
 const INDEXED_MIN: Weight = 1 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A search that has not started within this time is rejected, which bounds the queue.
 const WAIT_MAX: Duration = Duration::from_millis(1_500);
 
@@ -69,6 +70,21 @@ impl Searcher {
         spawn_blocking(search).await.ok()
     }
 
+    /// Removes the words of all deleted segments from the files of the index.
+    pub(super) async fn purge(&self) -> io::Result<()> {
+        let request = purge_request_path(self.segments.catalog().dir());
+
+        // A purge that was requested before a restart may have begun too early to cover the latest deletions.
+        wait_until_deleted(&request).await?;
+
+        match tokio::fs::write(&request, "").await {
+            Ok(()) => wait_until_deleted(&request).await,
+            // There is no index.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Starts the indexing process when it is needed, and restarts it if it exits.
     pub(super) async fn run(self: Arc<Searcher>) {
         loop {
@@ -84,8 +100,8 @@ impl Searcher {
         let catalog = self.segments.catalog();
         // Once an index exists, keep the indexing process running so that it removes deleted segments from
         // the index.
-        let is_needed =
-            catalog.weight() >= INDEXED_MIN || catalog.dir().join(berth_logstore::index::DIR).exists();
+        let index_dir = catalog.dir().join(berth_logstore::index::DIR);
+        let is_needed = catalog.weight() >= INDEXED_MIN || index_dir.exists();
         if let Some(binary) =
             self.binary.as_ref().filter(|_| index.is_none() && is_needed && self.has_binary())
         {
@@ -101,6 +117,14 @@ impl Searcher {
             .segments()
             .map(|segment| segment.last.end.saturating_sub(*covered.get(&segment.name.id).unwrap_or(&0)));
         self.unindexed.set(unindexed.map(i64::from).sum());
+
+        // Without a working indexer, the only way to purge the index is to delete it.
+        if index.is_none()
+            && purge_request_path(catalog.dir()).exists()
+            && let Err(error) = delete_index(catalog.dir())
+        {
+            tracing::warn!(dir = %index_dir.display(), %error, "cannot delete the search index");
+        }
     }
 
     fn tenant_lock(&self, tenant: Option<TenantHandle>) -> Arc<Mutex<()>> {
@@ -110,6 +134,28 @@ impl Searcher {
         tenant_locks.insert(tenant, Arc::downgrade(&tenant_lock));
         tenant_lock
     }
+}
+
+async fn wait_until_deleted(path: &Path) -> io::Result<()> {
+    while tokio::fs::try_exists(path).await? {
+        tokio::time::sleep(PURGE_POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Deletes the index. The purge request goes last, because its absence signals success.
+fn delete_index(segments_dir: &Path) -> io::Result<()> {
+    let dir = segments_dir.join(berth_logstore::index::DIR);
+    let request = purge_request_path(segments_dir);
+    for entry in fs::read_dir(&dir)? {
+        let path = entry?.path();
+        if path != request {
+            fs::remove_file(path)?;
+        }
+    }
+
+    fs::File::open(&dir)?.sync_all()?;
+    fs::remove_dir_all(dir)
 }
 
 /// Calls the indexing process, and terminates it if it does not respond.

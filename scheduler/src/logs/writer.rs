@@ -13,6 +13,7 @@ use berth_logstore::store::Store;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::tenant;
 use crate::raft_log::Log;
 
 /// Capacity of the write queue. Senders wait when it is full.
@@ -25,15 +26,30 @@ enum Write {
     Extend { name: SegmentName, from: u32, sealed: Vec<Vec<u8>> },
 }
 
+impl Write {
+    fn group(&self) -> &RetentionGroup {
+        match self {
+            Write::Add(group, _) => group,
+            Write::Extend { name, .. } => &name.group,
+        }
+    }
+}
+
 /// Signals that a write is durable and in the catalog. Dropped if the write fails.
 type Done = oneshot::Sender<()>;
 
+#[derive(Debug)]
+enum Request {
+    Write(Write, Done),
+    Erase(oneshot::Sender<io::Result<()>>),
+}
+
 #[derive(Debug, Clone)]
-pub(super) struct WriterHandle(mpsc::Sender<(Write, Done)>);
+pub(super) struct WriterHandle(mpsc::Sender<Request>);
 
 pub(super) struct Writer {
     store: Store,
-    queue: mpsc::Receiver<(Write, Done)>,
+    queue: mpsc::Receiver<Request>,
     catalog: watch::Sender<Catalog>,
     log: Log,
     weight: Gauge,
@@ -51,9 +67,17 @@ impl WriterHandle {
         self.write(Write::Extend { name, from, sealed }).await
     }
 
+    /// Deletes the segments of all deleted tenants.
+    pub(super) async fn erase(&self) -> io::Result<()> {
+        let stopped = || io::Error::other("the log store has stopped");
+        let (done, erased) = oneshot::channel();
+        self.0.send(Request::Erase(done)).await.map_err(|_| stopped())?;
+        erased.await.map_err(|_| stopped())?
+    }
+
     async fn write(&self, write: Write) -> bool {
         let (done, written) = oneshot::channel();
-        self.0.send((write, done)).await.is_ok() && written.await.is_ok()
+        self.0.send(Request::Write(write, done)).await.is_ok() && written.await.is_ok()
     }
 }
 
@@ -85,7 +109,7 @@ impl Writer {
                 if batch.is_empty() {
                     self.trim()
                 } else {
-                    self.write(batch)
+                    self.serve(batch)
                 }
                 self
             };
@@ -99,6 +123,30 @@ impl Writer {
         self.store.trim(now.0, Disk::of(self.store.catalog().dir()));
         self.catalog.send_replace(self.store.catalog().clone());
         self.weight.set(i64::try_from(self.store.catalog().weight()).unwrap_or(i64::MAX));
+    }
+
+    /// Serves a batch of requests. Errors in sending the replies mean that their callers are no longer waiting.
+    fn serve(&mut self, batch: Vec<Request>) {
+        let view = self.log.latest();
+        let is_deleted = |group: &RetentionGroup| tenant::is_deleted(&view.state, group);
+
+        let mut writes = Vec::new();
+        for request in batch {
+            match request {
+                // Late output, events and replicas are acknowledged but discarded, so that they cannot undo an erasure.
+                Request::Write(write, done) if is_deleted(write.group()) => {
+                    let _ = done.send(());
+                }
+                Request::Write(write, done) => writes.push((write, done)),
+                Request::Erase(done) => {
+                    let result = self.store.erase(is_deleted);
+                    self.catalog.send_replace(self.store.catalog().clone());
+                    let _ = done.send(result);
+                }
+            }
+        }
+
+        self.write(writes);
     }
 
     fn write(&mut self, batch: Vec<(Write, Done)>) {

@@ -110,7 +110,7 @@ fn oldest_pending(state: &State) -> BTreeMap<Sequence<'_>, NotificationHandle> {
 mod tests {
     use berth_state::Tables;
     use berth_state::testing::Fixture;
-    use berth_types::id::TenantHandle;
+    use berth_types::id::{TenantHandle, TenantId};
     use berth_types::model::{NotificationEvent, NotificationState, Secret, Tenant};
 
     use super::*;
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn own_channel_does_not_share_slots_with_others_of_its_name() {
         let mut tables = outbox(std::iter::repeat_n("ops", 100)).tables().clone();
-        Fixture(&mut tables).tenants().insert(TenantHandle(0), Tenant::new("good".to_owned()));
+        Fixture(&mut tables).tenants().insert(TenantHandle(0), Tenant::new(TenantId(0), "good".to_owned()));
         let secret = Secret {
             is_database: false,
             ciphertext: Default::default(),
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn backlog_of_one_tenant_does_not_delay_another() {
         let mut tables = outbox(std::iter::repeat_n("ops", 100)).tables().clone();
-        Fixture(&mut tables).tenants().insert(TenantHandle(0), Tenant::new("good".to_owned()));
+        Fixture(&mut tables).tenants().insert(TenantHandle(0), Tenant::new(TenantId(0), "good".to_owned()));
         let other = Notification { tenant: "good".to_owned(), ..test_notification("ops") };
         Fixture(&mut tables).notifications().insert(NotificationHandle(100), Arc::new(other));
         let started = InFlight::default().start_due(&State::from_tables(tables), Timestamp(1));

@@ -4,7 +4,8 @@ use std::fmt::Display;
 
 use berth_state::State;
 use berth_types::command::{
-    Command, IdentityChange, PauseRequest, ServiceAction, Submit, TenantInTree, UpdateMask, WindowSelector,
+    Command, DeleteScope, IdentityChange, PauseRequest, ServiceAction, Submit, TenantInTree, UpdateMask,
+    WindowSelector,
 };
 use berth_types::id::{RunId, TokenHash};
 use berth_types::model::{AuditEvent, AuditEventKind, NodeBinding, PoolSpec, Retention};
@@ -36,8 +37,13 @@ fn truncate(line: &str) -> String {
 fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
     let cluster_event = |action, object: &str| audit_event("", action, object, []);
     Some(match command {
-        Command::ApplyTenants { tenants, .. } => apply_tenants(state, tenants),
-        Command::DeleteTenant { name } => audit_event(name, "delete tenant", name, []),
+        Command::ApplyTenants { tenants, admin, .. } => apply_tenants(state, tenants, admin.as_deref()),
+        Command::DeleteTenant { name, scope, .. } => match scope {
+            DeleteScope::IfEmpty => audit_event(name, "delete tenant", name, []),
+            DeleteScope::Tenant => audit_event(name, "erase tenant", name, []),
+            DeleteScope::Subtree => audit_event(name, "erase tenant", name, ["with its subtree".to_owned()]),
+        },
+        Command::ReleaseTenantName { name } => audit_event(name, "release tenant name", name, []),
         Command::Submit(submit) => return submitted(state, submit),
         Command::StopJob { tenant, job } => as_work_event(audit_event(tenant, "stop job", job, [])),
         Command::DeleteJob { tenant, job } => as_work_event(audit_event(tenant, "delete job", job, [])),
@@ -234,6 +240,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::ReserveBlobs { .. }
         | Command::CommitBlobs(_)
         | Command::CollectBlobs
+        | Command::ConfirmErasures { .. }
         | Command::ReencryptSecrets(_)
         | Command::Emit(_)
         | Command::RecordTokenUse(_)
@@ -405,7 +412,7 @@ fn submitted(state: &State, submit: &Submit) -> Option<AuditEvent> {
     }
 }
 
-fn apply_tenants(state: &State, tenants: &[(TenantInTree, UpdateMask)]) -> AuditEvent {
+fn apply_tenants(state: &State, tenants: &[(TenantInTree, UpdateMask)], admin: Option<&str>) -> AuditEvent {
     let lines = tenants.iter().flat_map(|(tenant, mask)| {
         let owner = if tenants.len() > 1 { format!("{}, ", tenant.spec.name) } else { String::new() };
         let current = state.tenant_in_tree(&tenant.spec.name);
@@ -415,7 +422,12 @@ fn apply_tenants(state: &State, tenants: &[(TenantInTree, UpdateMask)]) -> Audit
             .flat_map(move |[name, before, after]| changed(&format!("{owner}{name}"), before, after))
     });
     let [(TenantInTree { spec, .. }, _)] = tenants else {
-        return audit_event("", "apply tenants", &format!("{} tenants", tenants.len()), lines);
+        return audit_event(
+            admin.unwrap_or_default(),
+            "apply tenants",
+            &format!("{} tenants", tenants.len()),
+            lines,
+        );
     };
     let action = if state.tenant_named(&spec.name).is_some() { "change tenant" } else { "add tenant" };
     audit_event(&spec.name, action, &spec.name, lines)
@@ -496,7 +508,8 @@ mod tests {
         tenant.spec.limit.insert("cpu".to_owned(), 4_000);
         let tenants = vec![(tenant, UpdateMask::of(&["limit.cpu"]))];
 
-        let audit_event = event_for(&State::new(), &Command::ApplyTenants { tenants, force: false }).unwrap();
+        let audit_event =
+            event_for(&State::new(), &Command::ApplyTenants { tenants, force: false, admin: None }).unwrap();
         assert_eq!(audit_event.diff, ["~ limit of cpu: none -> 4"]);
     }
 }

@@ -81,6 +81,8 @@ impl DiskSpace {
             | Command::DeleteSemaphore { .. }
             | Command::Reserve(_)
             | Command::DeleteTenant { .. }
+            | Command::ReleaseTenantName { .. }
+            | Command::ConfirmErasures { .. }
             | Command::Report(_)
             | Command::Fire(_)
             | Command::SetIntervals(_)

@@ -64,12 +64,12 @@ enum Meter {
 }
 
 /// What one write adds to one meter.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 struct Charge {
     meter: Meter,
     limit: RateLimit,
-    /// The tenant that writes, if it is a descendant of the meter's.
-    user: Option<TenantHandle>,
+    /// The tenant that writes; see [`user_under`].
+    user: Vec<TenantHandle>,
     units: u32,
 }
 
@@ -88,7 +88,7 @@ impl RateLimiter {
         RateLimiter { default: limit, created: Instant::now(), meters: Mutex::default() }
     }
 
-    /// Counts a write against its tenant, its top-level tenant, and each ancestor that has a limit of its own.
+    /// Counts a write against its tenant's groups, its top-level tenant, and each ancestor that has a limit of its own.
     ///
     /// # Errors
     /// Returns the retry delay if a limit is exceeded. The write is then not counted.
@@ -103,25 +103,30 @@ impl RateLimiter {
         if matches!(command, Command::RecordAudit(event) if event.kind == AuditEventKind::Rejection) {
             return Ok(());
         }
-        let kib = u32::try_from(size_of_command(command) >> 10).unwrap_or(u32::MAX).min(KIB_LIMIT.burst);
-        if matches!(command, Command::RevokeToken { .. }) {
-            let charge = Charge {
-                meter: Meter::Revocations(payer),
-                limit: self.default,
-                user: None,
-                units: kib.max(1),
-            };
-            return self.count([charge], now);
-        }
+        let kib = (size_of_command(command) >> 10) + tenants_visited(state, command);
+        let kib = u32::try_from(kib).unwrap_or(u32::MAX).min(KIB_LIMIT.burst);
         let quotas = &state.index().quotas;
         let top = payer.map(|tenant| quotas.top(tenant));
+        let user = |owner: Option<TenantHandle>| {
+            owner.zip(payer).map(|(owner, payer)| user_under(state, owner, payer)).unwrap_or_default()
+        };
+        if matches!(command, Command::RevokeToken { .. }) {
+            let meter = Meter::Revocations(top);
+            return self
+                .count([Charge { meter, limit: self.default, user: user(top), units: kib.max(1) }], now);
+        }
+
         let ancestors = payer.into_iter().flat_map(|tenant| quotas.path(tenant).skip(1));
         let owners = std::iter::once(payer).chain(ancestors.map(|(tenant, _)| Some(tenant)));
-        let user = |owner: Option<TenantHandle>| user_under(owner?, payer?);
+        let is_group = |owner: Option<TenantHandle>| {
+            owner.zip(payer).is_some_and(|(owner, payer)| {
+                berth_shares::is_member(&state.tenant(payer).name, &state.tenant(owner).name)
+            })
+        };
         let writes = owners.filter_map(|owner| {
             let own = owner.and_then(|owner| state.tenant(owner).policy.submissions_per_second);
             let own = own.map(|per_second| RateLimit { per_second, burst: per_second });
-            let limit = own.or((owner == payer || owner == top).then_some(self.default))?;
+            let limit = own.or((owner == top || is_group(owner)).then_some(self.default))?;
             Some(Charge { meter: Meter::Writes(owner), limit, user: user(owner), units: 1 })
         });
         self.count(
@@ -135,23 +140,24 @@ impl RateLimiter {
         )
     }
 
-    /// Like [`RateLimiter::admit`], for a call to the sessions or keys of a service of `tenant`, whose top-level
+    /// Like [`RateLimiter::admit`], for a call to the sessions or keys of a service of `user`, whose top-level
     /// tenant is `top`.
     pub(crate) fn admit_kv(
         &self,
         top: TenantHandle,
-        tenant: TenantHandle,
+        user: Vec<TenantHandle>,
         job: JobHandle,
         call: KvCall,
         bytes: u64,
         now: Instant,
     ) -> Result<(), Duration> {
         let units = u32::try_from(1 + bytes / KV_UNIT_BYTES).unwrap_or(u32::MAX);
-        let service = Charge { meter: Meter::ServiceKv(job, call), limit: call.limit(1), user: None, units };
+        let service =
+            Charge { meter: Meter::ServiceKv(job, call), limit: call.limit(1), user: Vec::new(), units };
         let tenant = Charge {
             meter: Meter::TenantKv(top, call),
             limit: call.limit(KV_SERVICES_PER_TENANT),
-            user: user_under(top, tenant),
+            user,
             units,
         };
         self.count([service, tenant], now)
@@ -163,11 +169,11 @@ impl RateLimiter {
         let mut meters = self.meters.lock().unwrap_or_else(PoisonError::into_inner);
         let before = meters.len();
         let mut delay = Duration::ZERO;
-        for &Charge { meter, limit, user, units } in &charges {
+        for &Charge { meter, limit, ref user, units } in &charges {
             delay = delay.max(meters.entry(meter).or_default().delay(limit, user, units.into(), now));
         }
         for Charge { meter, limit, user, units } in charges.into_iter().filter(|_| delay.is_zero()) {
-            meters.entry(meter).or_default().charge(limit, user, units.into(), now);
+            meters.entry(meter).or_default().charge(limit, &user, units.into(), now);
         }
         // Services come and go, so forget the idle meters as the map grows.
         if meters.len() / PRUNE_INTERVAL > before / PRUNE_INTERVAL {
@@ -175,6 +181,17 @@ impl RateLimiter {
         }
         if delay.is_zero() { Ok(()) } else { Err(delay) }
     }
+}
+
+/// Returns the number of tenants that every member visits for an admin's command. Each counts as 1 KiB.
+fn tenants_visited(state: &State, command: &Command) -> u64 {
+    let rebuilds = match command {
+        Command::ApplyTenants { tenants, admin: Some(_), .. } => tenants.iter().any(|(update, mask)| {
+            state.rebuilds_quota_tree(&state.tenant_in_tree(&update.spec.name).with_update(update, mask))
+        }),
+        _ => matches!(command, Command::DeleteTenant { admin: Some(_), .. }),
+    };
+    if rebuilds { state.tables().tenants().len() as u64 } else { 0 }
 }
 
 /// Estimates the memory of a decoded command in bytes.
@@ -203,7 +220,7 @@ mod tests {
     const OTHER: TenantHandle = TenantHandle(2);
 
     fn write(tenant: TenantHandle, limiter: &RateLimiter) -> Charge {
-        Charge { meter: Meter::Writes(Some(tenant)), limit: limiter.default, user: None, units: 1 }
+        Charge { meter: Meter::Writes(Some(tenant)), limit: limiter.default, user: Vec::new(), units: 1 }
     }
 
     #[test]
@@ -223,7 +240,7 @@ mod tests {
         let limiter = RateLimiter::new(RateLimit::default());
         let now = Instant::now();
         let write = |tenant, job| {
-            limiter.admit_kv(TenantHandle(9), tenant, JobHandle(job), KvCall::Write, 0, now).is_ok()
+            limiter.admit_kv(TenantHandle(9), vec![tenant], JobHandle(job), KvCall::Write, 0, now).is_ok()
         };
         let flood: usize = (0..100).map(|job| (0..).take_while(|_| write(ONE, job)).count()).sum();
         assert!(flood > 1_800, "{flood}");
@@ -235,7 +252,7 @@ mod tests {
         let state = State::new();
         let limiter = RateLimiter::new(RateLimit::default());
         let now = Instant::now();
-        let large = Command::DeleteTenant { name: "x".repeat(1 << 20) };
+        let large = Command::ReleaseTenantName { name: "x".repeat(1 << 20) };
         let admits = |_: &u32| limiter.admit(&state, Some(TenantHandle(0)), &large, now).is_ok();
         assert_eq!((0..1_000).take_while(admits).count(), 128);
     }
@@ -246,7 +263,9 @@ mod tests {
         let now = Instant::now();
         let burst = |tenant, job, call, bytes| {
             (0..)
-                .take_while(|_| limiter.admit_kv(tenant, tenant, JobHandle(job), call, bytes, now).is_ok())
+                .take_while(|_| {
+                    limiter.admit_kv(tenant, Vec::new(), JobHandle(job), call, bytes, now).is_ok()
+                })
                 .count()
         };
         assert_eq!(burst(ONE, 0, KvCall::Write, 0), 100);

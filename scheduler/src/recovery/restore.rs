@@ -31,9 +31,9 @@ const UNFINISHED: &str = "unfinished.backup";
 /// The gap between the last index of the old log and the first index of the new one. It keeps clients that
 /// remember a log index from mistaking new entries for old ones.
 const INDEX_GAP: u64 = 1_000_000_000;
-/// Maximum cluster epoch. Record handles are derived from the epoch and must be exactly representable as JSON
-/// numbers. Epochs default to the current Unix time, which reaches this limit in the year 2242.
-const EPOCH_MAX: u64 = 1 << 33;
+/// Maximum cluster epoch. It takes up half of a tenant ID, and the handles that are derived from it must be exactly
+/// representable as JSON numbers. Epochs default to the current Unix time, which reaches this limit in the year 2106.
+const EPOCH_MAX: u64 = (1 << 32) - 1;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A restore or recovery that has been validated but not yet executed.

@@ -8,6 +8,7 @@
 //! budget continues in later entries (`docs/adr/0076`).
 
 mod advance;
+pub(crate) mod erasure;
 mod payer;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -91,8 +92,15 @@ pub fn cached_reply(state: &State, key: RequestId, command: &Command) -> Option<
 
 fn dispatch(cx: &mut Change<'_>, command: Command) -> Result<Reply, Rejection> {
     match command {
-        Command::ApplyTenants { tenants, force } => cluster::apply_tenants(cx, &tenants, force),
-        Command::DeleteTenant { name } => cluster::delete_tenant(cx, name),
+        Command::ApplyTenants { tenants, force, admin } => {
+            cluster::apply_tenants(cx, &tenants, force, admin.as_deref())
+        }
+        Command::DeleteTenant { name, scope, id, admin } => {
+            let tenants = cx.state.tenants_to_delete(&name, scope, id, admin.as_deref())?;
+            Ok(erasure::delete_tenants(cx, tenants))
+        }
+        Command::ReleaseTenantName { name } => cluster::release_name(cx, &name),
+        Command::ConfirmErasures { host, through } => cluster::confirm_erasures(cx, host, through),
         Command::Reserve(changes) => Ok(runs::reserve_all(cx, changes)),
         Command::Submit(submit) => runs::submit(cx, submit),
         Command::StopJob { tenant, job } => runs::stop_job(cx, &tenant, &job),
@@ -190,6 +198,6 @@ fn dispatch(cx: &mut Change<'_>, command: Command) -> Result<Reply, Rejection> {
         Command::RetryNotifications(notifications) => {
             Ok(notifications::retry_notifications(cx, &notifications))
         }
-        Command::TestChannel { channel, tenant } => Ok(notifications::test_channel(cx, channel, tenant)),
+        Command::TestChannel { channel, tenant } => notifications::test_channel(cx, channel, tenant),
     }
 }

@@ -20,10 +20,12 @@ mod tests;
 pub use self::certificates::CertificateStatus;
 
 pub(crate) use self::access::{
-    create_token, delete_secret, record_audit_event, record_token_use, reencrypt_secrets, require_auth,
-    revoke_token_only, revoke_token_tree, set_secret,
+    create_token, delete_secret, erase_secret, erase_token, record_audit_event, record_token_use,
+    reencrypt_secrets, require_auth, revoke_token_only, revoke_token_tree, set_secret,
 };
-pub(crate) use self::blobs::commands::{collect_blobs, commit_blobs, reserve_blobs, set_blob_space};
+pub(crate) use self::blobs::commands::{
+    collect_blobs, commit_blobs, erase_blob, reserve_blobs, set_blob_space,
+};
 pub(crate) use self::blobs::{check_upload, hold_blob, hold_upload, release_blobs, release_one_blob};
 pub(crate) use self::invariants::{check_cluster, epochs_and_reports_are_monotonic};
 pub(crate) use self::level::raise_level;
@@ -44,4 +46,7 @@ pub(crate) use self::recent_usage::add_recent_usage;
 pub(crate) use self::resources::{intern_resources, release_resource, release_resources, retain_resource};
 pub(crate) use self::rewind::rewind_cluster;
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
-pub(crate) use self::tenants::{add_default_tenant, apply_tenants, count_grants, delete_tenant};
+pub(crate) use self::tenants::deletion::{
+    confirm_erasures, has_unerased_children, keys_of, mark_deleted, mark_erased, release_name,
+};
+pub(crate) use self::tenants::{add_default_tenant, apply_tenants, count_grants};

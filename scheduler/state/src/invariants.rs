@@ -1,6 +1,7 @@
 //! Invariants for every state and every state transition. The property tests and the simulation check them
 //! after each command. Each function is named after its invariant.
 
+use crate::apply::erasure::deleted_tenants_are_erased;
 use crate::cluster::{check_cluster, epochs_and_reports_are_monotonic};
 use crate::notifications::outbox_is_bounded;
 use crate::runs::{check_run_transition, check_runs, cursors_are_monotonic, transitions_are_legal};
@@ -18,6 +19,7 @@ pub fn check(state: &State) -> Check {
     outbox_is_bounded(state)?;
     lineage::data_waits_have_blockers(state)?;
     check_services(state)?;
+    deleted_tenants_are_erased(state)?;
     hash_matches_records(state)
 }
 

@@ -45,6 +45,7 @@ pub(crate) use self::edges::{inputs_of, windows_at};
 pub(crate) use self::invariants::data_waits_have_blockers;
 pub(crate) use self::plan::select_windows;
 pub(crate) use self::tables::{OwnIndexes, OwnTables};
+pub(crate) use self::windows::erasure::{erase_dataset_record, erase_store};
 pub(crate) use self::windows::link::{declare_data, forget_store, link, set_store, unlink_job};
 pub(crate) use self::windows::notify::notify_repair_ended;
 pub(crate) use self::windows::record::accept;

@@ -21,9 +21,9 @@ mod watchdog;
 
 use std::sync::Arc;
 
-use berth_types::command::reply::Reply;
+use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Delivery, DeliveryResult};
-use berth_types::id::{JobHandle, NotificationHandle, RunHandle};
+use berth_types::id::{JobHandle, NotificationHandle, RunHandle, TenantHandle};
 use berth_types::job_spec::{NotificationTrigger, Notify, Retry};
 use berth_types::model::{
     FailureStreak, Notification, NotificationEvent, NotificationState, OutcomeKind, RootCause, Run, RunState,
@@ -146,6 +146,9 @@ fn notify_channels(
         return false;
     }
     let tenant = cx.state.tenant(record.tenant);
+    if tenant.is_deleted() {
+        return false;
+    }
     let notifications: Vec<Notification> = rules_of(cx.state, job)
         .iter()
         .filter(|notify| matches(notify))
@@ -390,7 +393,11 @@ pub(crate) fn retry_notifications(cx: &mut Change<'_>, notifications: &[Notifica
 }
 
 /// Sends a test notification to a channel through the regular outbox.
-pub(crate) fn test_channel(cx: &mut Change<'_>, channel: String, tenant: String) -> Reply {
+pub(crate) fn test_channel(cx: &mut Change<'_>, channel: String, tenant: String) -> Result<Reply, Rejection> {
+    if !tenant.is_empty() {
+        cx.state.resolve_tenant(&tenant)?;
+    }
+
     let notification = enqueue_notification(
         cx,
         Notification {
@@ -404,7 +411,15 @@ pub(crate) fn test_channel(cx: &mut Change<'_>, channel: String, tenant: String)
             state: NotificationState::Waiting { at: cx.now },
         },
     );
-    Reply::Enqueued { notification }
+    Ok(Reply::Enqueued { notification })
+}
+
+/// Removes one of a deleted tenant's notifications. Returns false if it has none.
+pub(crate) fn erase_notification(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
+    let Some((_, handle)) = cx.state.index.ledger.notifications.first_of(tenant) else { return false };
+
+    tables::notifications::remove(cx.state, &handle);
+    true
 }
 
 fn update_notification(

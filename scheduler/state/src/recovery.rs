@@ -22,5 +22,5 @@ pub(crate) use self::restore::{
     update_recovered,
 };
 pub(crate) use self::restored::replayed_run;
-pub(crate) use self::share::take_unknown_volumes;
+pub(crate) use self::share::{erase_unknown_volumes, take_unknown_volumes};
 pub(crate) use self::tables::{OwnIndexes, OwnTables};

@@ -6,6 +6,7 @@ pub mod assignment;
 mod charges;
 pub mod conditions;
 pub mod control;
+mod erasure;
 mod groups;
 mod history;
 mod images;
@@ -50,6 +51,9 @@ pub(crate) use self::control::approval::decide_approval;
 pub(crate) use self::control::child::sync_child;
 pub(crate) use self::control::lifecycle::{
     check_awaited_date, start_control_tasks, time_out_control_task, wake_window_waiters,
+};
+pub(crate) use self::erasure::{
+    abandon_killed_attempts, erase_job_record, erase_semaphore, erase_volume, stop_for_erasure,
 };
 pub(crate) use self::history::RunEnd;
 pub(crate) use self::images::{expire_pins, new_pin, pin_image};

@@ -25,18 +25,20 @@ pub(crate) use self::change::Change;
 pub(crate) use self::cluster_time::{Shift, gap_holding, is_gap_until, unique_timestamp};
 pub(crate) use self::derived::{Counter, Derived};
 pub(crate) use self::limits::Limits;
-pub(crate) use self::replies::{REPLY_RETENTION, cache_reply, delete_cached_reply, rewind_replies};
+pub(crate) use self::replies::{
+    REPLY_RETENTION, cache_reply, delete_cached_reply, erase_cached_reply, rewind_replies,
+};
 pub(crate) use self::schema::{NextRecord, tables};
 pub(crate) use self::shares::cache::{EVICTIONS_PER_INSERT, FairCache};
 pub(crate) use self::shares::ledger::Ledger;
 pub(crate) use self::shares::memory::{
-    HEALTH_BYTES, INSTANCE_BYTES, Memory, SERVICE_BYTES, checkpoint_memory, store_memory,
+    HEALTH_BYTES, INSTANCE_BYTES, Memory, SERVICE_BYTES, USAGE_WEEK_BYTES, checkpoint_memory, store_memory,
     unknown_volumes_memory,
 };
 pub(crate) use self::shares::tally::{CHILD_FACTOR, Holder};
 pub(crate) use self::shares::{
-    NODE_CAPACITY_MIN, SharedResource, VOLUMES_MAX, cache_capacity, check_overdraft, check_room_for_nodes,
-    check_share, has_memory, materialization_capacity, set_state_memory,
+    NODE_CAPACITY_MIN, SharedResource, TENANTS_MAX, VOLUMES_MAX, cache_capacity, check_overdraft,
+    check_room_for_nodes, check_share, has_memory, materialization_capacity, set_state_memory,
 };
 pub(crate) use self::table::handle_set::HandleSet;
 pub(crate) use self::table::{ColdTable, HotTable, next_free};

@@ -14,8 +14,8 @@ mod tests;
 use crate::store::{Change, Shift};
 
 pub(crate) use self::backfill::{backfill, stop_backfills, track_backfill_run};
-pub(crate) use self::batch::{add_batch, advance_batch, control_batch};
-pub(crate) use self::calendar::{delete_calendar, reschedule, set_calendar};
+pub(crate) use self::batch::{add_batch, advance_batch, control_batch, erase_batch};
+pub(crate) use self::calendar::{delete_calendar, erase_calendar, reschedule, set_calendar};
 pub(crate) use self::downstream::{
     DateJoin, create_downstream_run, forget_join, remap_join, resume_join, revoke_unused_successes,
     skip_downstream_jobs, skip_downstream_jobs_later, trigger_downstream, trigger_task_dependents,

@@ -9,6 +9,7 @@ mod servers;
 
 mod authentication;
 mod disk_full;
+mod erasure;
 mod grpc_certificate;
 mod identities;
 mod key_rotation;

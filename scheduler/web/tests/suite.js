@@ -6,6 +6,7 @@ import "./history.js";
 import "./manage.js";
 import "./params.js";
 import "./templates.js";
+import "./tenants.js";
 import "./sso.js";
 import "./lineage.js";
 import "./control.js";

@@ -1,9 +1,9 @@
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from typing import Any
 
 import pytest
-from cluster import Cluster, fake, shell
+from cluster import Cluster, fake, shell, wait_until
 
 import berth
 from berth._wire import encode_amounts
@@ -41,10 +41,39 @@ def test_tenant_update_keeps_what_it_does_not_mention(operator: berth.Client) ->
 
     operator.apply_tenant("lab", weight=2, replace=True)
     assert settings() == (2, {})
-    assert [usage.tenant for usage in operator.usage("lab")] == ["lab"]
+    assert list(operator.usage("lab")) == []
+    with pytest.raises(berth.Invalid, match="100 days"):
+        list(operator.usage("lab", first_day=date(2020, 1, 1)))
 
     operator.delete_tenant("lab")
     assert {tenant.name for tenant in operator.tenants()} & {"acme", "lab"} == {"acme"}
+
+
+def test_erases_a_subtree_and_releases_a_name(operator: berth.Client) -> None:
+    operator.apply_tenant("firm")
+    operator.apply_tenant("branch", parent="firm")
+    operator.set_secret("key", "hunter2hunter2", tenant="branch")
+    with pytest.raises(berth.Conflict):
+        operator.erase_tenant("firm")
+
+    preview = operator.preview_erasure("firm", subtree=True)
+    assert (preview.tenants, preview.contents.secrets) == (["firm", "branch"], 1)
+    assert operator.tenant("firm").id == preview.id
+
+    operator.erase_tenant("firm", subtree=True, id=preview.id)
+    assert {"firm", "branch"} <= {erasure.name for erasure in operator.erasures() if erasure.name_reserved}
+    with pytest.raises(berth.Conflict):
+        operator.apply_tenant("firm")
+
+    deleting_records = tenants_pb2.ERASURE_STATE_DELETING_RECORDS
+    wait_until("the records to go", lambda: operator.erasure("firm").view.state != deleting_records)
+    with pytest.warns(UserWarning, match="host paths"):
+        operator.release_tenant_name("firm")
+
+    operator.apply_tenant("firm")
+    with pytest.raises(berth.Error):
+        operator.erase_tenant("firm", id=preview.id)
+    assert operator.tenant("firm").id != preview.id
 
 
 def test_created_token_manages_secrets_until_revoked(operator: berth.Client, cluster: Cluster) -> None:

@@ -5,3 +5,4 @@ pub(crate) mod lineage;
 pub(crate) mod placement;
 pub(crate) mod schedules;
 pub(crate) mod state;
+pub(crate) mod tenants;

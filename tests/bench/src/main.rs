@@ -7,6 +7,7 @@
 //!   placement  the planner alone, with 1,000,000 queued tasks from 1,000 tenants on 10,000 nodes
 //!   lineage    1,000,000 edges between windows: memory, a trace and a repair dry run
 //!   growth     the growth of CPU time when tasks, outputs, jobs, tenants, services or history double
+//!   tenants    10,000 tenants with a daily job for 100 days: time, memory and the usage report
 //!   log        Raft proposals through three member processes, compared with the disk's fsync rate
 //!   launch     1,000 `/bin/true` jobs on a local cluster, compared with a plain spawn loop
 //!   array      an array of 5,000 `/bin/true` tasks, compared with that loop and other sandboxes; shim memory
@@ -48,12 +49,13 @@ type Benchmark = fn(Size, &mut Report) -> Result<()>;
 /// This benchmark takes too long to be part of `all`.
 const SOAK: (&str, Benchmark) = ("soak", end_to_end::soak::run);
 
-const BENCHMARKS: [(&str, Benchmark); 17] = [
+const BENCHMARKS: [(&str, Benchmark); 18] = [
     ("state", in_process::state::run),
     ("time", in_process::schedules::run),
     ("placement", in_process::placement::run),
     ("lineage", in_process::lineage::run),
     ("growth", in_process::growth::run),
+    ("tenants", in_process::tenants::run),
     ("log", components::raft_log::run),
     ("launch", end_to_end::launch::run),
     ("array", end_to_end::array::run),

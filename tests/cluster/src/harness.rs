@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod daemon;
 pub(crate) mod delay_proxy;
 pub(crate) mod hosts;
+pub(crate) mod markers;
 pub(crate) mod network;
 pub(crate) mod ports;
 pub(crate) mod programs;

@@ -2,6 +2,7 @@
 
 mod access;
 mod certificates;
+mod erasure;
 mod grants;
 mod joining;
 mod noisy_neighbor;

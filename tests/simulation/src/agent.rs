@@ -3,7 +3,7 @@
 pub(crate) mod connection;
 pub(crate) mod shutdown;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -13,10 +13,13 @@ use berth_agent::clock::{BootTime, Now};
 use berth_agent::disk::{Disk, Durability, NewDir, SimulatedDisk};
 use berth_agent::effect::Effect;
 use berth_agent::effect::runner::{EffectRunner, Paths};
+use berth_agent::journal::traces;
+use berth_agent::protocol::FromAgent;
 use berth_agent::supervisor::retention::Retention;
 use berth_agent::supervisor::{Config, Input, Output, Recovery, Supervisor};
 use berth_executors::executor::{self, Executor as _};
 use berth_executors::fake::{FakeExecutor, World};
+use berth_types::assignment::TenantKey;
 use berth_types::id::JournalId;
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{ExecutorStatus, NodeFacts};
@@ -62,6 +65,10 @@ pub(crate) struct Process {
     /// Effects that will run once the current batch of effects has completed.
     pub(crate) effects: Vec<Effect>,
     performing: bool,
+    /// The tenants of the latest erasure.
+    erased: BTreeSet<TenantKey>,
+    /// Simulated tasks have no files, so their deletion only takes the time of a batch of effects.
+    is_erasing_files: bool,
     events: Receiver<executor::Event>,
     /// Events of the executor that the agent has not received yet.
     pending: VecDeque<executor::Event>,
@@ -212,6 +219,8 @@ impl Agent {
             effect_runner: EffectRunner::new(journal, vec![Box::new(executor)], paths()),
             effects: Vec::new(),
             performing: false,
+            erased: BTreeSet::new(),
+            is_erasing_files: false,
             events,
             pending: VecDeque::new(),
             delivery_scheduled: false,
@@ -377,12 +386,28 @@ impl Simulation {
         }
     }
 
+    /// Checks that an agent that confirms an erasure has no attempt of those tenants on its disk.
+    fn check_journal_is_purged(&self, number: usize) {
+        let agent = &self.agents[number];
+        let Some(process) = &agent.up else { return };
+        // A disk with an injected failure cannot be read.
+        let Ok((attempts, _)) = traces::read(&agent.disk, |_| true, Timestamp(EPOCH)) else { return };
+
+        if let Some(kept) = attempts.iter().find(|kept| process.erased.contains(&kept.labels.tenant_key())) {
+            let violation = format!("{} has confirmed an erasure, but keeps {:?}", agent.name, kept.attempt);
+            self.history.lock().record_violation(violation);
+        }
+    }
+
     fn handle_agent_output(&mut self, number: usize, output: Output) {
         self.agents[number].world.advance(Timestamp(EPOCH + self.now));
         let Some(process) = self.agents[number].up.as_mut() else { return };
         match output {
             Output::Dial { session, address } => self.dial(number, session, &address),
             Output::Send { session, message } => {
+                if matches!(message, FromAgent::TenantsErased { .. }) {
+                    self.check_journal_is_purged(number);
+                }
                 self.send_to_server(number, session, Simulation::on_wire(&message))
             }
             Output::Close { session } => self.send_to_server(number, session, Up::End),
@@ -392,6 +417,10 @@ impl Simulation {
                 let agent = &self.agents[number];
                 agent.world.write_contact(contact, agent.now(self.now).boot);
             }
+            Output::EraseFiles(tenants) => {
+                process.erased = tenants;
+                process.is_erasing_files = true;
+            }
             Output::Effect(effect) => process.effects.push(effect),
         }
     }
@@ -400,7 +429,7 @@ impl Simulation {
     /// takes very long, to simulate a slow disk.
     fn schedule_effects(&mut self, number: usize, generation: Generation) {
         let Some(process) = self.process(number, generation) else { return };
-        if process.performing || process.effects.is_empty() {
+        if process.performing || (process.effects.is_empty() && !process.is_erasing_files) {
             return;
         }
         process.performing = true;
@@ -420,10 +449,14 @@ impl Simulation {
             effects.truncate(done);
         }
         let Some(process) = self.process(number, generation) else { return };
+        let has_erased_files = std::mem::take(&mut process.is_erasing_files);
         let performed = process.effect_runner.run(effects);
         let Some(responses) = performed.ok().filter(|_| !dies) else { return self.crash_agent(number) };
         for response in responses {
             self.feed_agent(number, generation, Input::EffectResult(response));
+        }
+        if has_erased_files {
+            self.feed_agent(number, generation, Input::FilesErased(Ok(())));
         }
         self.poll_executor(number);
         self.schedule_effects(number, generation);

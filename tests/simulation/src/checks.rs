@@ -1,9 +1,11 @@
 //! The invariants that a simulation checks.
 //!
 //! [`machine`] reports every applied entry to the [`history`], which checks it immediately, using [`fires`] for
-//! schedules and [`services`] for services. [`final_state`] and [`overlap`] run when the cluster has become idle.
+//! schedules, [`services`] for services and [`usage`] for metering.
+//! [`final_state`] and [`overlap`] run when the cluster has become idle.
 //! [`pipelines`] has checks of both kinds.
 
+mod erased;
 mod final_state;
 mod fires;
 pub(crate) mod history;
@@ -11,3 +13,4 @@ pub(crate) mod machine;
 mod overlap;
 mod pipelines;
 pub(crate) mod services;
+mod usage;

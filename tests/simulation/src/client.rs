@@ -1,6 +1,7 @@
 //! Simulated users. Their client uses the SDK's retry logic. When it gives up, the user resubmits with the
 //! same idempotency key.
 
+mod erasure;
 pub(crate) mod pipelines;
 pub(crate) mod services;
 mod workload;
@@ -86,6 +87,8 @@ pub(crate) struct Client {
     runs: Vec<RunId>,
     /// The most recently applied schedules, by tenant and job.
     schedules: BTreeMap<(String, String), Recurrence>,
+    /// The latest request of the operator who erases tenants.
+    erasure_request: Option<usize>,
 }
 
 impl Client {
@@ -100,6 +103,7 @@ impl Client {
             preferred: 1,
             runs: Vec::new(),
             schedules: BTreeMap::new(),
+            erasure_request: None,
         }
     }
 
@@ -286,7 +290,11 @@ impl Client {
 fn limit(tenant: &str, cpu: u64) -> Command {
     let mut update = TenantInTree::new(tenant);
     update.spec.limit.insert(CPU.to_owned(), cpu);
-    Command::ApplyTenants { tenants: vec![(update, UpdateMask::of(&["limit.cpu"]))], force: false }
+    Command::ApplyTenants {
+        tenants: vec![(update, UpdateMask::of(&["limit.cpu"]))],
+        force: false,
+        admin: None,
+    }
 }
 
 fn semaphore(tenant: &str, name: &str, permits: u32) -> Command {
@@ -348,6 +356,7 @@ impl Simulation {
         let (command, wait) = self.client.next_command(self.now);
         self.submit_request(command, wait);
         self.report_image();
+        self.replace_tenant();
         let gap = self.client.random.gap(self.client.request_every);
         self.events.schedule(self.now + gap, Event::NextRequest);
     }
@@ -492,11 +501,12 @@ impl Simulation {
 
     fn acknowledged(&mut self, request: usize, index: u64, reply: Reply) {
         let pending = &mut self.client.pending[request];
+        let is_erased = self.history.lock().erased.requests.contains(&pending.key);
         if let Some((_, first)) = &pending.response {
             // Rejections are not cached by idempotency key, so a retry of a rejected request may get a
             // different reply.
             let rejected = |reply: &Reply| matches!(reply, Reply::Rejected(_));
-            if *first != reply && !rejected(first) && !rejected(&reply) {
+            if *first != reply && !rejected(first) && !rejected(&reply) && !is_erased {
                 let message = format!(
                     "one idempotency key got two replies: {first:?} and {reply:?} to {:?}",
                     pending.command
@@ -510,6 +520,9 @@ impl Simulation {
         let command = pending.command.clone();
         if let Reply::Submitted { run: Some(run), .. } = reply {
             self.client.runs.push(run);
+        }
+        if is_erased {
+            return;
         }
         let wrong = find_lost_write(self.history.lock().latest(), &command, &reply);
         if let Some(message) = wrong {

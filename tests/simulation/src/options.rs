@@ -149,7 +149,7 @@ impl Options {
     /// Adjusts the options for a scenario.
     pub fn with(self, scenario: Scenario) -> Options {
         match scenario {
-            Scenario::Any | Scenario::Transient => Options { scenario, ..self },
+            Scenario::Any | Scenario::Transient | Scenario::Erasure => Options { scenario, ..self },
             // A clock reset vouches for the clocks, and a restored server has no peers that could correct its own.
             Scenario::Pipelines => Options { wrong_clock_every: NEVER, scenario, ..self },
             // Work may be repeated if both the servers and its node have lost their records of it.
@@ -238,13 +238,15 @@ pub enum Scenario {
     Services,
     /// Two nodes are cut off, and then all servers are down, each for longer than the disconnect timeout.
     Outages,
+    /// Like `Transient`, while an operator keeps erasing a busy tenant and creating another with its name.
+    Erasure,
     /// Injected bug: the servers' disks acknowledge fsyncs without performing them.
     LyingDisks,
 }
 
 impl Scenario {
     /// The scenarios in which all invariants must hold.
-    pub const WITHOUT_BUGS: [Scenario; 11] = [
+    pub const WITHOUT_BUGS: [Scenario; 12] = [
         Scenario::Any,
         Scenario::Transient,
         Scenario::Pipelines,
@@ -256,6 +258,7 @@ impl Scenario {
         Scenario::SlowDisks,
         Scenario::Services,
         Scenario::Outages,
+        Scenario::Erasure,
     ];
 
     /// Looks up a scenario by its command-line name.
@@ -280,6 +283,7 @@ impl Scenario {
             Scenario::SlowDisks => "slow-disks",
             Scenario::Services => "services",
             Scenario::Outages => "outages",
+            Scenario::Erasure => "erasure",
             Scenario::LyingDisks => "lying-disks",
         }
     }

@@ -292,6 +292,7 @@ impl Simulation {
         self.remove_dead_hosts();
         self.wind_down_services();
         self.wind_down_pipelines();
+        self.replace_tenant();
         if self.now > self.chaos_until + self.options.quiet_max {
             let message = self.describe_pending_work();
             return self.fail(message);
@@ -305,6 +306,7 @@ impl Simulation {
             && self.pipelines.is_finished
             && self.client.is_idle()
             && self.are_sites_settled()
+            && self.are_erasures_complete()
             && self.is_idle()
     }
 

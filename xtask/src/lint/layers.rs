@@ -102,6 +102,7 @@ const LAYERS: &[Layers] = &[
             "logs",
             "metrics",
             "standby",
+            "erasure",
             "notifier",
             "autoscaler",
             "recovery",

@@ -35,6 +35,18 @@ impl Saved {
     }
 }
 
+/// Returns the routes that a proxy has saved in `dir`.
+///
+/// # Errors
+/// Fails if the file exists but is unusable.
+pub fn saved_table(dir: &Path) -> io::Result<Table> {
+    match fs::read(dir.join(TABLE)) {
+        Ok(bytes) => Ok(serde_json::from_slice::<Saved>(&bytes)?.table),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Table::default()),
+        Err(error) => Err(error),
+    }
+}
+
 /// Saves the latest table at most once per interval, until the proxy is replaced.
 pub(super) async fn save_changes(proxy: Arc<Proxy>, ports: Ports) {
     while !proxy.replaced.is_cancelled() {

@@ -174,3 +174,28 @@ fn leftovers_stay_limited_while_data_in_use_exceeds_the_quota() {
         enforce_fixed([TenantUsage { finished, attempts: attempts(&[200]), ..volume(20) }]).delete.is_empty()
     );
 }
+
+/// Assigns the usages to tenants named `shop--a`, `shop--b`, and so on.
+fn children<const N: usize>(usages: [TenantUsage; N]) -> BTreeMap<Owner, TenantUsage> {
+    ('a'..).map(|name| Owner::Tenant(format!("shop--{name}"))).zip(usages).collect()
+}
+
+#[test]
+fn children_share_one_quota_and_the_largest_is_stopped_first() {
+    let running = |size| TenantUsage { attempts: attempts(&[size]), ..TenantUsage::default() };
+    let mut all = children([60, 70, 5].map(running));
+    all.insert(Owner::Tenant("other".into()), running(90));
+
+    let expected = Actions { stop: vec![AttemptHandle(70)], ..Actions::default() };
+    assert_eq!(enforce(&all, FIXED_QUOTA), expected);
+    assert_eq!(relieve_full_disk(&all, 10 << 20, false), expected);
+}
+
+#[test]
+fn whole_group_is_blocked_only_if_blocking_the_largest_does_not_stop_its_growth() {
+    let blocked = |sizes: [u64; 3]| enforce(&children(sizes.map(volume)), FIXED_QUOTA).blocked;
+
+    assert!(blocked([80, 10, 10]).is_empty());
+    assert!(blocked([500, 10, 10]).keys().eq(["shop--a"]));
+    assert!(blocked([90, 30, 20]).keys().eq(["shop--*"]));
+}

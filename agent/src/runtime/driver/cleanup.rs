@@ -1,15 +1,18 @@
 //! Schedules the cleanup of files that attempts leave behind.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use berth_daemon::tasks::OnFailure;
 use berth_shim::TASK_DIR;
+use berth_types::assignment::TenantKey;
 use tokio::time::Instant;
 
 use super::{Driver, Request};
 use crate::cleanup::disk_quota;
+use crate::cleanup::erasure::FileErasure;
 use crate::disk::quota::LARGE;
 use crate::disk::{TRASH, measure, trash};
 use crate::inventory::disk_shortage;
@@ -82,6 +85,28 @@ impl Driver {
         };
         deps.tasks.spawn("agent.cleanup", OnFailure::Log, async move {
             let _ = tokio::task::spawn_blocking(work).await;
+        });
+    }
+
+    /// Deletes the files of erased tenants in the background, and tells the supervisor the result.
+    pub(super) fn spawn_erasure(&self, tenants: BTreeSet<TenantKey>) {
+        let deps = &self.deps;
+        let erasure = FileErasure {
+            tenants,
+            data_dir: deps.config.data_dir.clone(),
+            run_dirs: deps.run_dirs.path().to_owned(),
+            erasers: deps.erasers.clone(),
+            cleanup_lock: Arc::clone(&deps.quotas),
+            stop: deps.tasks.token(),
+        };
+
+        let handle = deps.handle.clone();
+        deps.tasks.spawn("agent.erasure", OnFailure::Log, async move {
+            let result = match tokio::task::spawn_blocking(move || erasure.run()).await {
+                Ok(result) => result.map_err(|error| error.to_string()),
+                Err(panic) => Err(panic.to_string()),
+            };
+            handle.input(Input::FilesErased(result)).await;
         });
     }
 }

@@ -47,6 +47,7 @@ fn observed() -> Attempts {
     let forgotten = Forgotten {
         name: "a4".into(),
         tenant: "t".into(),
+        tenant_id: berth_types::id::TenantId::DEFAULT,
         kind: ExecutorKind::Fake,
         at: Timestamp(1),
         failed: false,

@@ -1,8 +1,9 @@
-//! `berth tenant apply | list | show | delete | usage`
+//! `berth tenant apply | list | show | delete | erase | erasures | release | usage`
 
 mod apply;
+mod erase;
+mod usage;
 
-use berth_types::model::USAGE_RETENTION_DAYS;
 use clap::Subcommand;
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
@@ -21,6 +22,9 @@ pub(crate) enum Tenant {
     /// A new tenant has weight 1 and no limits. Each setting applies to the tenant and all its descendants
     /// combined. Write amounts as cpu=4,memory=1.5Gi, and use `none` to unset one. Updates are
     /// read-modify-write, so concurrent updates of the same tenant can overwrite each other.
+    ///
+    /// An admin of the tenant `shop` can change its descendants, and create those with names such as `shop--acme`.
+    /// They divide the quota of `shop`, which that admin cannot change.
     Apply(Box<apply::Apply>),
     /// List the tenant tree with quotas and current usage
     List,
@@ -31,19 +35,32 @@ pub(crate) enum Tenant {
     },
     /// Delete a tenant that has no children, jobs, volumes, secrets or tokens
     ///
-    /// Its past runs and logs are retained, and are visible to any later tenant with the same name.
+    /// Its past runs and logs are erased, and its name stays reserved.
     Delete {
         #[arg(add = ArgValueCandidates::new(completion::tenants))]
         name: String,
     },
-    /// Show resource usage per tenant, and time spent waiting for guaranteed resources
-    Usage {
-        #[arg(add = ArgValueCandidates::new(completion::tenants))]
-        name: Option<String>,
-        /// Number of days (UTC) to report, including today
-        #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=USAGE_RETENTION_DAYS.cast_signed()))]
-        days: u32,
+    /// Stop a tenant's work, and delete its data from all servers and nodes
+    ///
+    /// Shows what will be deleted, and asks for confirmation. A host that is down deletes its files when it
+    /// returns. Audit events and usage remain, and the name stays reserved.
+    Erase(erase::Erase),
+    /// Show deleted tenants, and the progress of their erasure
+    Erasures { name: Option<String> },
+    /// Allow a new tenant to take the name of a deleted one
+    ///
+    /// Node policies, host paths and external stores go by name, so remove the name from them first.
+    Release {
+        name: String,
+        /// Release the name without asking for confirmation
+        #[arg(long)]
+        yes: bool,
     },
+    /// Show the allocated resource-time per tenant and day, also for deleted tenants
+    ///
+    /// Each row covers a tenant's own jobs. The table is rounded to thousandths of an hour. CSV and JSON have
+    /// exact core-seconds and byte-seconds. Usage is kept for 100 days.
+    Usage(usage::Usage),
 }
 
 impl Tenant {
@@ -64,12 +81,15 @@ impl Tenant {
                 client.delete_tenant(&name).await?;
                 session
                     .output
+                    .info(&format!("erasing its past runs and logs; see `berth tenant erasures {name}`"));
+                session
+                    .output
                     .data(|| format!("{name}: deleted\n"), || json!({ "tenant": name, "deleted": true }))
             }
-            Tenant::Usage { name, days } => {
-                let usage = client.tenant_usage(name, days).await?;
-                session.output.data(|| view::usage(&usage), || json::render(&usage))
-            }
+            Tenant::Erase(erase) => Box::pin(erase.run(session, &client)).await,
+            Tenant::Erasures { name } => Box::pin(erase::show(session, &client, name.as_deref())).await,
+            Tenant::Release { name, yes } => Box::pin(erase::release(session, &client, &name, yes)).await,
+            Tenant::Usage(usage) => Box::pin(usage.run(session, &client)).await,
         }
     }
 }

@@ -3,7 +3,8 @@
 mod service;
 
 use berth_client::api::{
-    BatchState, JobHealth, JobView, RunView, TaskState, TaskView, WaitingStep, WhyReply,
+    BatchState, ErasureState, ErasureView, JobHealth, JobView, RunView, TaskState, TaskView, WaitingStep,
+    WhyReply,
 };
 use berth_client::{Client, TaskFilter, time};
 use berth_spec::escape;
@@ -26,7 +27,7 @@ use crate::view::job::TRIGGERS_INACTIVE;
 
 #[derive(Debug, Args)]
 pub(crate) struct Why {
-    /// Run ID or ID prefix, a job name for its latest run, or a service or instance; append /TASK to select one task
+    /// Run ID or ID prefix, a job name for its latest run, a service or instance, or a deleted tenant; append /TASK to select one task
     #[arg(value_name = "RUN|JOB[/TASK]", add = ArgValueCandidates::new(completion::runs_and_jobs))]
     target: String,
     /// Tenant of an unqualified job name
@@ -41,7 +42,10 @@ impl Why {
             Err(failure) if failure.exit() == Exit::NotFound => {
                 let (tenant, job) = split_qualified(&self.target, &self.tenant);
                 let waits = Box::pin(describe_wait_for_first_run(&client, tenant, job)).await;
-                let waits = waits.ok_or(failure)?;
+                let Some(waits) = waits else {
+                    let erasure = Box::pin(self.find_erasure(&client)).await.ok_or(failure)?;
+                    return session.output.data(|| view::erasure::show(&erasure), || json::render(&erasure));
+                };
                 let text = || format!("job {tenant}/{job} has no runs\n{waits}");
                 return session.output.data(text, || to_json(&WhyReply::default(), &waits));
             }
@@ -120,6 +124,13 @@ impl Why {
             )
         };
         session.output.data(text, || to_json(&why, &format!("{health}{job_waits}")))
+    }
+
+    /// Returns the erasure of the tenant that the target names, unless it is complete and the name was released.
+    async fn find_erasure(&self, client: &Client) -> Option<ErasureView> {
+        let erasure = client.erasure(&self.target).await.ok()?;
+        let is_current = erasure.name_reserved || erasure.state() != ErasureState::Complete;
+        is_current.then_some(erasure)
     }
 
     /// Resolves `a/b` as job `b` of tenant `a`, or failing that, as task `b` of the run or job `a`.

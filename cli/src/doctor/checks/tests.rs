@@ -1,7 +1,7 @@
 use berth_client::api::{
-    AlarmKind, CertificateView, DrainView, ExecutorStatus, InstanceView, JobHealthView, MemberView,
-    NodeBinding, NodeFacts, NodeRelease, PoolSpec, Release, RetentionView, Scaling, ServiceInstanceView,
-    TokenView, UnhealthyView, UpgradeStatusReply,
+    AlarmKind, CertificateView, DrainView, ErasureState, ErasureView, ExecutorStatus, InstanceView,
+    JobHealthView, MemberView, NodeBinding, NodeFacts, NodeRelease, PoolSpec, Release, RetentionView,
+    Scaling, ServiceInstanceView, TokenView, UnhealthyView, UpgradeStatusReply,
 };
 
 use super::*;
@@ -303,5 +303,23 @@ fn a_cluster_without_nodes_is_healthy_only_if_a_pool_can_grow() {
             survey.pools.push(pool);
         });
         assert_eq!(found.contains("no_nodes"), is_reported, "{found}");
+    }
+}
+
+#[test]
+fn reports_only_old_incomplete_erasures() {
+    for (state, requested_ms, expected) in [
+        (ErasureState::DeletingRecords, NOW - DAY, "erasure_stuck"),
+        (ErasureState::DeletingFiles, NOW - DAY, "erasure_stuck"),
+        (ErasureState::DeletingFiles, NOW - 1_000, ""),
+        (ErasureState::Complete, NOW - DAY, ""),
+    ] {
+        let erasures = ["acme", "globex"].map(|name| ErasureView {
+            name: name.into(),
+            state: state.into(),
+            requested_at: Some(time::timestamp(requested_ms)),
+            ..ErasureView::default()
+        });
+        assert_eq!(checks(|survey| survey.erasures = erasures.into()), expected);
     }
 }

@@ -92,11 +92,20 @@ impl Drop for SpareCopy {
 }
 
 impl Comparison {
-    /// Moves whatever has not changed since `task_start` into the new directory `dir`.
-    pub(crate) fn take_unchanged(&self, dir: PathBuf, task_start: ChangeTime) -> Option<SpareCopy> {
+    /// Moves whatever has not changed since `task_start` into a new subdirectory of `copies`.
+    pub(crate) fn take_unchanged(
+        &self,
+        copies: &Path,
+        slot: &str,
+        task_start: ChangeTime,
+    ) -> Option<SpareCopy> {
         let work_dir =
             self.work_dir.as_ref().filter(|dir| !self.needs_copies && task_start.reveals_changes_in(dir))?;
-        DirBuilder::new().recursive(true).mode(0o700).create(dir.parent()?).ok()?;
+
+        // The source is `TENANT.DIGEST/files`. The copy names the same owner, so that an erasure finds it.
+        let owner = self.project.source.parent()?.file_stem()?;
+        let dir = copies.join(format!("{}.{slot}", owner.display()));
+        DirBuilder::new().recursive(true).mode(0o700).create(copies).ok()?;
         fs::create_dir(&dir).ok()?;
 
         let mut spare = SpareCopy { source: self.project.source.clone(), dir, entries: BTreeSet::new() };

@@ -29,16 +29,16 @@ pub struct ImageConfig {
 
 /// The contents of an image's tracking file.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct PulledImage {
-    pub(super) id: String,
+pub(in crate::docker) struct PulledImage {
+    pub(in crate::docker) id: String,
     pub(super) digest: String,
     pub(super) bytes: u64,
     /// Every tenant could have made this pull.
     pub(super) is_public: bool,
-    /// The tenants that have made it.
-    pub(super) tenants: BTreeSet<String>,
+    /// The tenants that have made it, each by its name and ID.
+    pub(in crate::docker) tenants: BTreeSet<String>,
     /// False if the name was on the node before the agent first pulled it.
-    pub(super) is_removable: bool,
+    pub(in crate::docker) is_removable: bool,
 }
 
 /// A candidate for removal.
@@ -55,12 +55,33 @@ impl ImageConfig {
         let Some(dir) = &self.dir else { return };
         let _ = fs::remove_file(dir.join(LOCAL_DIR).join(encoded(name)));
 
-        let recorded = fs::create_dir_all(dir).and_then(|()| {
-            berth_durable::write_private_file(&dir.join(encoded(name)), &serde_json::to_vec(image)?)
-        });
-        if let Err(error) = recorded {
+        if let Err(error) = self.write_record(name, image) {
             tracing::warn!(image = name, %error, "cannot record the pull; the image will not be garbage collected");
         }
+    }
+
+    pub(in crate::docker) fn write_record(&self, name: &str, image: &PulledImage) -> io::Result<()> {
+        let Some(dir) = &self.dir else { return Ok(()) };
+        fs::create_dir_all(dir)?;
+        berth_durable::write_private_file(&dir.join(encoded(name)), &serde_json::to_vec(image)?)
+    }
+
+    pub(in crate::docker) fn remove_record(&self, name: &str) -> io::Result<()> {
+        let Some(dir) = &self.dir else { return Ok(()) };
+        berth_durable::remove_file(&dir.join(encoded(name)))
+    }
+
+    /// Returns the records of all pulls, with the names of their images.
+    pub(in crate::docker) fn records(&self) -> io::Result<Vec<(String, PulledImage)>> {
+        let Some(dir) = &self.dir else { return Ok(Vec::new()) };
+        let mut records = Vec::new();
+        for entry in fs::read_dir(dir)? {
+            let name = entry?.file_name().to_string_lossy().replace('+', "/");
+            if let Some(pulled) = self.pulled(&name) {
+                records.push((name, pulled));
+            }
+        }
+        Ok(records)
     }
 
     /// Remembers that a name stands for a local build, for when the agent starts before the engine.
@@ -76,7 +97,7 @@ impl ImageConfig {
     }
 
     /// Returns the record of the last pull of `name`, if the image is tracked.
-    pub(super) fn pulled(&self, name: &str) -> Option<PulledImage> {
+    pub(in crate::docker) fn pulled(&self, name: &str) -> Option<PulledImage> {
         serde_json::from_slice(&fs::read(self.dir.as_ref()?.join(encoded(name))).ok()?).ok()
     }
 
@@ -99,20 +120,17 @@ impl ImageConfig {
                     continue;
                 }
             }
-            let _ = self.dir.as_ref().map(|dir| fs::remove_file(dir.join(encoded(&image))));
+            let _ = self.remove_record(&image);
         }
     }
 
     fn tracked_images(&self) -> Vec<Image> {
-        let read = |entry: io::Result<fs::DirEntry>| {
-            let (path, name) = entry.ok().map(|entry| (entry.path(), entry.file_name()))?;
-            let name = name.to_str()?.replace('+', "/");
+        let read = |(name, pulled): (String, PulledImage)| {
+            let path = self.dir.as_ref()?.join(encoded(&name));
             let last_used = fs::metadata(&path).ok()?.modified().ok()?;
-            let pulled = self.pulled(&name)?;
             pulled.is_removable.then_some(Image { bytes: pulled.bytes, name, last_used })
         };
-        let entries = self.dir.as_ref().and_then(|dir| fs::read_dir(dir).ok());
-        entries.into_iter().flatten().filter_map(read).collect()
+        self.records().unwrap_or_default().into_iter().filter_map(read).collect()
     }
 }
 

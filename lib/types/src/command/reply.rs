@@ -165,6 +165,9 @@ pub enum Rejection {
     /// The object to delete is still in use.
     #[error("{0}")]
     InUse(String),
+    /// An admin asked for a change that only an operator may make.
+    #[error("permission denied: {0}")]
+    Denied(String),
     #[error("token `{0}` not found")]
     UnknownToken(String),
     #[error("semaphore `{0}` not found")]
@@ -213,6 +216,7 @@ canonical!(enum Rejection {
     50: UnknownPool(name),
     60: UnknownVolume { 1: tenant, 2: volume },
     61: InUse(what),
+    62: Denied(what),
     70: UnknownToken(name),
     71: UnknownSecret(name),
     140: UnknownSemaphore(name),

@@ -35,11 +35,12 @@ pub struct TenantInTree {
 canonical!(TenantInTree { 1: spec, 2: parent, 3: policy });
 
 impl TenantInTree {
-    /// Creates a top-level tenant with weight 1 and no limits.
+    /// Creates a tenant with weight 1 and no limits. Its parent is the tenant after which it is named, if any.
     pub fn new(name: &str) -> TenantInTree {
         let spec =
             TenantSpec { name: name.to_owned(), weight: 1, limit: NamedResources::new(), notify: Vec::new() };
-        TenantInTree { spec, parent: String::new(), policy: TenantPolicy::default() }
+        let parent = berth_shares::prefix(name).unwrap_or_default().to_owned();
+        TenantInTree { spec, parent, policy: TenantPolicy::default() }
     }
 
     /// Replaces the settings that `mask` selects with those of `update`.
@@ -123,3 +124,16 @@ pub struct Reserve {
 }
 
 canonical!(Reserve { 1: step, 2: reservation, 3: victims });
+
+/// What [`super::Command::DeleteTenant`] may erase.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeleteScope {
+    /// A tenant that has nothing but its history.
+    IfEmpty,
+    /// A tenant without children.
+    Tenant,
+    /// A tenant and all its descendants.
+    Subtree,
+}
+
+canonical!(enum DeleteScope { 1: IfEmpty, 2: Tenant, 3: Subtree });

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use crate::encoding::Bytes;
 use crate::encoding::canonical::canonical;
-use crate::id::{TenantHandle, TokenHash};
+use crate::id::{TenantHandle, TenantId, TokenHash};
 use crate::model::JoinTerms;
 use crate::time::Timestamp;
 
@@ -195,11 +195,13 @@ pub struct AuditRecord {
     /// The client's address, or `local`. Empty if unknown.
     pub from: String,
     pub audit_event: AuditEvent,
+    /// The tenant that held the name in `audit_event` at the time.
+    pub tenant_id: Option<TenantId>,
     /// The tenant whose share of the audit log holds the record, or `None` for the operators' share.
     pub payer: Option<TenantHandle>,
 }
 
-canonical!(AuditRecord { 1: at, 2: by, 3: from, 4: audit_event, 5: payer });
+canonical!(AuditRecord { 1: at, 2: by, 3: from, 4: audit_event, 5: payer, 6: tenant_id });
 
 #[cfg(test)]
 mod tests {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::encoding::canonical::{Digested, canonical};
 use crate::encoding::level;
-use crate::id::{JobHandle, JournalId, NodeEpoch};
+use crate::id::{JobHandle, JournalId, NodeEpoch, TenantId};
 use crate::job_spec::{ExecutorKind, Permission};
-use crate::model::{FileLocation, RecoveryState};
+use crate::model::{FileLocation, RecoveryState, Tenant};
 use crate::resources::{NamedResources, Resources};
 use crate::time::Timestamp;
 
@@ -114,7 +114,12 @@ impl NodeFacts {
     /// Returns an explanation if the tenant's disk quota excludes the task from this node.
     pub fn disk_quota_rejection(&self, tenant: &str, writes: Writes) -> Option<&str> {
         let takes_space = writes.volume || (writes.run_dir && self.shared.is_none());
-        self.over_disk_quota.get(tenant).filter(|_| takes_space).map(String::as_str)
+        let blocked = &self.over_disk_quota;
+        if !takes_space || blocked.is_empty() {
+            return None;
+        }
+
+        blocked.get(tenant).or_else(|| blocked.get(&berth_shares::wildcard(tenant))).map(String::as_str)
     }
 
     /// Returns the highest feature level that the agent supports.
@@ -280,14 +285,25 @@ canonical!(Volume { 1: files, 2: number, 3: created, 4: used, 5: exists, 6: owne
 impl Volume {
     /// Returns the directory name on the node. It is unambiguous because tenant and volume names contain no
     /// dots.
-    pub fn dir_name(&self, tenant: &str, name: &str) -> String {
-        format!("{tenant}.{name}.{}", self.number)
+    pub fn dir_name(&self, tenant: &Tenant, name: &str) -> String {
+        format!("{}.{name}.{}.{}", tenant.name, tenant.id, self.number)
     }
 
-    /// Splits a directory name into the tenant, the volume name and the number.
-    pub fn parse_dir_name(dir: &str) -> Option<(&str, &str, u64)> {
+    /// The inverse of [`Volume::dir_name`].
+    pub fn parse_dir_name(dir: &str) -> Option<VolumeDir<'_>> {
         let (tenant, rest) = dir.split_once('.')?;
-        let (name, number) = rest.split_once('.')?;
-        Some((tenant, name, number.parse().ok()?))
+        let (name, rest) = rest.split_once('.')?;
+        let (tenant_id, number) = rest.split_once('.')?;
+        Some(VolumeDir { tenant, name, tenant_id: tenant_id.parse().ok()?, number: number.parse().ok()? })
     }
+}
+
+/// The parts of a volume's directory name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VolumeDir<'a> {
+    pub tenant: &'a str,
+    pub name: &'a str,
+    pub tenant_id: TenantId,
+    /// See [`Volume::number`].
+    pub number: u64,
 }

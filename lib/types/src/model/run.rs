@@ -3,10 +3,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::assignment::TenantKey;
 use crate::encoding::canonical::canonical;
-use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle};
+use crate::id::{
+    JobHandle, NodeHandle, RequestId, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle, TenantId,
+};
 use crate::job_spec::{NotificationTrigger, TaskRole, Values};
-use crate::model::TargetWindow;
+use crate::model::{TargetWindow, Tenant};
 use crate::reason::EndReason;
 use crate::time::Timestamp;
 
@@ -416,17 +419,21 @@ impl Run {
             && self.current_setup().is_none_or(|setup| setup == step.position || step.was_ready)
     }
 
-    /// Returns the name of the run directory on the nodes.
-    pub fn dir_name(&self) -> String {
+    /// Returns the name of the run directory on the nodes. It names its owner, because it can outlast the run's record.
+    pub fn dir_name(&self, tenant: &Tenant) -> String {
+        let owner = TenantKey::of(tenant);
         match self.retries.as_ref().map_or(0, |retries| retries.new_dirs) {
-            0 => self.id.to_string(),
-            number => format!("{}.{number}", self.id),
+            0 => format!("{owner}.{}", self.id),
+            number => format!("{owner}.{}.{number}", self.id),
         }
     }
 
     /// The inverse of [`Run::dir_name`]. Returns `None` for any other name.
     pub fn id_of_dir(name: &str) -> Option<RunId> {
-        let (text, number) = name.split_once('.').unwrap_or((name, "0"));
+        let owner = TenantKey::of_entry(name)?;
+        let rest = name.strip_prefix(&format!("{owner}."))?;
+
+        let (text, number) = rest.split_once('.').unwrap_or((rest, "0"));
         let id: RunId = text.parse().ok()?;
         (number.parse::<u32>().is_ok() && id.to_string() == text).then_some(id)
     }
@@ -546,6 +553,7 @@ impl PreviousTasks {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Labels {
     pub tenant: String,
+    pub tenant_id: TenantId,
     pub job: String,
     pub run: RunId,
     pub task: String,
@@ -554,7 +562,7 @@ pub struct Labels {
     pub number: u32,
 }
 
-canonical!(Labels { 1: tenant, 2: job, 3: run, 4: task, 5: index, 6: number });
+canonical!(Labels { 1: tenant, 2: job, 3: run, 4: task, 5: index, 6: number, 7: tenant_id });
 
 /// The data needed to recreate a run that is missing from a restored backup. The node stores it without
 /// interpreting it.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::encoding::canonical::canonical;
-use crate::id::{NodeHandle, ResourceHandle, RunId, TenantHandle};
+use crate::id::{NodeHandle, ResourceHandle, RunId, TenantHandle, TenantId};
 use crate::job_spec::{Constraint, ExecutorKind, Notify};
 use crate::model::Node;
 use crate::resources::{NamedResources, Resources};
@@ -12,7 +12,8 @@ use crate::time::Timestamp;
 /// An owner of jobs and of a share of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tenant {
-    /// Unique in the cluster.
+    pub id: TenantId,
+    /// Unique among the tenants for which [`Tenant::holds_name`] is true.
     pub name: String,
     /// `None` for a top-level tenant.
     pub parent: Option<TenantHandle>,
@@ -25,22 +26,98 @@ pub struct Tenant {
     /// The default notification rules for jobs that define none.
     pub notify: Vec<Notify>,
     pub policy: TenantPolicy,
-    /// Whether the tenant was deleted. Its record is retained because past runs refer to it.
-    pub deleted: bool,
+    /// Set if the tenant was deleted. Its record stays, because its usage and the hosts that return later refer to it.
+    pub deletion: Option<Deletion>,
 }
 
-canonical!(Tenant { 1: name, 2: parent, 3: weight, 4: limit, 5: grants, 6: policy, 7: deleted, 30: notify });
+canonical!(Tenant {
+    1: name,
+    2: parent,
+    3: weight,
+    4: limit,
+    5: grants,
+    6: policy,
+    7: deletion,
+    8: id,
+    30: notify
+});
 
 impl Tenant {
     /// Creates a top-level tenant with weight 1 and no limits.
-    pub fn new(name: String) -> Tenant {
+    pub fn new(id: TenantId, name: String) -> Tenant {
         let (limit, notify, policy) = Default::default();
-        Tenant { name, parent: None, weight: 1, limit, grants: 0, notify, policy, deleted: false }
+        Tenant { id, name, parent: None, weight: 1, limit, grants: 0, notify, policy, deletion: None }
+    }
+
+    pub fn is_deleted(&self) -> bool {
+        self.deletion.is_some()
+    }
+
+    /// Returns true if the tenant exists, or if its name is still reserved.
+    pub fn holds_name(&self) -> bool {
+        self.deletion.is_none_or(|deletion| !deletion.name_released)
+    }
+
+    /// See [`Deletion::number`].
+    pub fn erasure_number(&self) -> Option<u64> {
+        self.deletion?.number
     }
 
     /// Returns the weight in thousandths.
     pub fn weight_milli(&self) -> u64 {
         u64::from(self.weight) * 1000 + u64::from(self.policy.weight_thousandths)
+    }
+}
+
+/// The record of a tenant's erasure (`docs/adr/0193`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Deletion {
+    /// When the erasure was requested.
+    pub at: Timestamp,
+    /// The erasure's position among all erasures, starting at 1. It is assigned when the tenant's records have been
+    /// removed, and tells servers and nodes to delete its files.
+    pub number: Option<u64>,
+    /// Whether an operator has allowed a new tenant to take the name.
+    pub name_released: bool,
+}
+
+canonical!(Deletion { 1: at, 2: number, 3: name_released });
+
+/// A host that stores tenants' files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DataHost {
+    Node(NodeHandle),
+    /// The server with this member ID.
+    Server(u64),
+}
+
+canonical!(enum DataHost { 1: Node(node), 2: Server(member) });
+
+/// Counts of what a tenant has in the state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct TenantContents {
+    /// Includes services.
+    pub jobs: u64,
+    pub active_runs: u64,
+    pub finished_runs: u64,
+    pub volumes: u64,
+    /// Includes connections.
+    pub secrets: u64,
+    pub tokens: u64,
+    pub blobs: u64,
+    pub blob_bytes: u64,
+}
+
+impl TenantContents {
+    pub fn add(&mut self, other: &TenantContents) {
+        self.jobs += other.jobs;
+        self.active_runs += other.active_runs;
+        self.finished_runs += other.finished_runs;
+        self.volumes += other.volumes;
+        self.secrets += other.secrets;
+        self.tokens += other.tokens;
+        self.blobs += other.blobs;
+        self.blob_bytes += other.blob_bytes;
     }
 }
 
@@ -114,13 +191,9 @@ canonical!(TenantPolicy {
     8: memory_overcommit,
 });
 
-/// The usage of a tenant's subtree over one UTC day, accumulated in whole seconds.
+/// How guarantees affected a tenant on one UTC day.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TenantDay {
-    /// Resource-seconds used.
-    pub used: BTreeMap<ResourceHandle, u128>,
-    /// The part of `used` above the guarantee.
-    pub borrowed: BTreeMap<ResourceHandle, u128>,
     /// The number of seconds during which a task was pending even though it fit within the tenant's
     /// guarantee.
     pub owed_s: u64,
@@ -132,10 +205,10 @@ pub struct TenantDay {
     pub preempted: u64,
 }
 
-canonical!(TenantDay { 1: used, 2: borrowed, 3: owed_s, 4: longest_owed_s, 5: last_owed, 6: preempted });
+canonical!(TenantDay { 3: owed_s, 4: longest_owed_s, 5: last_owed, 6: preempted });
 
 /// The number of days for which daily usage records are retained, including today.
-pub const USAGE_RETENTION_DAYS: u64 = 35;
+pub const USAGE_RETENTION_DAYS: u64 = 100;
 
 /// What a tenant's finished attempts have used while other tenants were waiting for it, in resource-milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -73,6 +73,10 @@ pub enum Timer {
     PerNodeServices(JobHandle),
     /// The attempt of a run-scoped service has been unready for too long.
     Health(AttemptHandle),
+    /// Stops the jobs of a deleted tenant, beginning with `from`. `is_idle` is true if those before it had no work.
+    StopTenant { tenant: TenantHandle, from: JobHandle, is_idle: bool },
+    /// Removes the records of a deleted tenant whose work has stopped.
+    EraseTenant(TenantHandle),
 }
 
 canonical!(enum Timer {
@@ -106,4 +110,6 @@ canonical!(enum Timer {
     240: Service(job),
     241: PerNodeServices(from),
     242: Health(attempt),
+    400: StopTenant { 1: tenant, 2: from, 3: is_idle },
+    401: EraseTenant(tenant),
 });

@@ -204,6 +204,7 @@ fn field_term(field: Field, name: &str, value: &str) -> Result<Term, Error> {
         // Users usually identify a run by a prefix of its ID.
         Field::Run => format!("{value}*"),
         Field::Tenant
+        | Field::TenantId
         | Field::Job
         | Field::Task
         | Field::Index

@@ -1,4 +1,4 @@
-//! Segment file names, such as `1a0f3c9e2d4b7a61.output.acme.zst`.
+//! Segment file names, such as `1a0f3c9e2d4b7a61.output.acme@0000000000000003.zst`.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
@@ -14,12 +14,12 @@ const RANDOM_BITS: u32 = 20;
 pub struct SegmentId(pub u64);
 
 /// Segments that share a retention limit. Each tenant has two groups, so that a flood of task output cannot
-/// evict its events.
+/// evict its events. The string is a [`tenant_key`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RetentionGroup {
     /// This tenant's task output.
     Output(String),
-    /// This tenant's events and audit events, or the cluster's if the name is empty.
+    /// This tenant's events and audit events, or the cluster's if the key is empty.
     History(String),
 }
 
@@ -27,6 +27,16 @@ pub enum RetentionGroup {
 pub struct SegmentName {
     pub id: SegmentId,
     pub group: RetentionGroup,
+}
+
+/// Returns `NAME@ID`, under which a tenant's logs are stored. A later tenant of the same name has another ID.
+pub fn tenant_key(name: &str, id: impl fmt::Display) -> String {
+    format!("{name}@{id}")
+}
+
+/// Returns the name and the ID in a [`tenant_key`].
+pub(crate) fn split_tenant_key(key: &str) -> (&str, &str) {
+    key.split_once('@').unwrap_or((key, ""))
 }
 
 impl SegmentId {
@@ -40,9 +50,19 @@ impl SegmentId {
 }
 
 impl RetentionGroup {
+    pub fn tenant_key(&self) -> &str {
+        let (RetentionGroup::Output(key) | RetentionGroup::History(key)) = self;
+        key
+    }
+
+    /// Returns the tenant's name.
     pub fn tenant(&self) -> &str {
-        let (RetentionGroup::Output(tenant) | RetentionGroup::History(tenant)) = self;
-        tenant
+        split_tenant_key(self.tenant_key()).0
+    }
+
+    /// Returns the tenant's ID, which is empty for the cluster's history.
+    pub fn tenant_id(&self) -> &str {
+        split_tenant_key(self.tenant_key()).1
     }
 }
 

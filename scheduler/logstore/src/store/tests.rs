@@ -3,6 +3,7 @@ use tempfile::{TempDir, tempdir};
 
 use super::*;
 use crate::chunk::{Fragment, Source};
+use crate::segment::tenant_key;
 use crate::stream::Stream;
 
 fn new_store() -> (TempDir, Store) {
@@ -104,6 +105,27 @@ fn seeks_by_line_count_or_time() {
     assert_eq!([0, 1, 2, 3, 4].map(|lines| stream.tail_lines(lines)), [14, 8, 4, 0, 0]);
     assert_eq!([0, 4, 5, 9].map(|time_ms| stream.since(time_ms)), [0, 4, 8, 14]);
     assert!(Stream::find(store.catalog(), "other", &Source::default(), 0).is_empty());
+}
+
+#[test]
+fn erasure_deletes_the_files_of_one_tenant_and_spares_its_namesake() {
+    let (dir, mut store) = new_store();
+    let [old, new] = [1, 2].map(|id| tenant_key("acme", id));
+    for key in [&old, &new] {
+        for group in [RetentionGroup::Output(key.clone()), RetentionGroup::History(key.clone())] {
+            let fragment = Fragment { text: b"line".into(), ..Fragment::default() };
+            store.add(&group, Chunk::batch([fragment]), 0).unwrap();
+        }
+    }
+    let uncataloged = SegmentName { id: SegmentId(u64::MAX), group: RetentionGroup::Output(old.clone()) };
+    fs::write(uncataloged.path(dir.path()), "torn").unwrap();
+
+    store.erase(|group| group.tenant_id() == "1").unwrap();
+
+    let has_output = |key: &str| !Stream::find(store.catalog(), key, &Source::default(), 0).is_empty();
+    assert!(!has_output(&old) && has_output(&new));
+    assert_eq!(store.catalog().segments().count(), 2);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4);
 }
 
 #[test]

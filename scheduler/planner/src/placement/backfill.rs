@@ -32,7 +32,7 @@ const PATIENCE_MAX: Millis = Millis::from_secs(24 * 3600);
 const RESERVED_PARTS: u64 = 4;
 /// The maximum number of reservations of each [`HoldKind`]. Stalled ones count only within their top-level tenant.
 const RESERVATIONS_MAX: usize = 16;
-/// The maximum numbers of reservations of one kind, stalled or not, for one tenant and for the cluster.
+/// The maximum numbers of reservations of one kind, stalled or not, for one group of tenants and for the cluster.
 const TENANT_HOLDS_MAX: usize = 4;
 const HOLDS_MAX: usize = 64;
 /// The number of one tenant's groups that a pass examines. Some of them may never fit.
@@ -233,9 +233,11 @@ impl<'a> Backfill<'a> {
     fn has_room(&self, model: &ClusterModel<'_>, tenant: TenantHandle, kind: HoldKind) -> bool {
         let top = model.quotas.top(tenant);
         let holds = || self.holds.iter().filter(|hold| hold.kind == kind);
-        let own = holds().filter(|hold| hold.group.tenant == tenant);
+        let owners = holds().map(|hold| model.state.tenant(hold.group.tenant).name.as_str());
         let counted = holds().filter(|hold| !hold.is_stalled || hold.top_level_tenant == top);
-        holds().count() < HOLDS_MAX && own.count() < TENANT_HOLDS_MAX && counted.count() < RESERVATIONS_MAX
+        holds().count() < HOLDS_MAX
+            && counted.count() < RESERVATIONS_MAX
+            && berth_shares::has_room(&model.state.tenant(tenant).name, owners, TENANT_HOLDS_MAX)
     }
 
     /// Bounds the capacity that is held idle. A stalled reservation holds none, and neither does an ordinary backlog on

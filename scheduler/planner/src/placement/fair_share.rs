@@ -184,6 +184,10 @@ impl<'a> FairQueue<'a> {
         let mut requests = BTreeMap::new();
         for (tenant_index, (tenant, request)) in waiting.enumerate() {
             let Some(request) = request else { continue };
+            // Its runs are about to be cancelled, and it no longer counts among its parent's children.
+            if state.tenant(tenant).is_deleted() {
+                continue;
+            }
             fair_queue.overdue.extend(overdue::steps_of(state, hosts, tenant, request.step));
 
             let own = quotas.children(tenant).next().map(|_| Party::Own(tenant));

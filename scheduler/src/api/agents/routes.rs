@@ -198,6 +198,7 @@ fn render_route(state: &State, route: &discovery::Route<'_>) -> Route {
     });
     Route {
         tenant: state.tenant(route.tenant).name.clone(),
+        tenant_id: state.tenant(route.tenant).id.0,
         run: route.run.map(Discovery::scope_of),
         name: route.name.to_owned(),
         virtual_ip: route.virtual_ip.map(|ip| ip.address().to_bits()),

@@ -29,6 +29,8 @@ const NODES_PER_INTERVAL: usize = 1_000;
 const ATTEMPTS_PER_INTERVAL: usize = 20_000;
 /// Only this many of the oldest services of each top-level tenant are sampled.
 const SERVICES_PER_TENANT_MAX: usize = 200;
+/// Only this many of the oldest tenants of each group are sampled, so that they cannot displace the nodes.
+const TENANTS_PER_GROUP_MAX: usize = 500;
 const CONCURRENT_POLLS: usize = 64;
 /// Measurements above this multiple of a node's capacity are discarded. A node may offer less than its hardware has.
 const PLAUSIBLE_FACTOR: u64 = 16;
@@ -130,10 +132,15 @@ fn accept(state: &State, reports: Vec<(NodeHandle, Vec<Measurement>)>) -> Readin
 fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
     let index = state.index();
     let mut round = Round::default();
-    let tenants = index
-        .tenants()
-        .values()
-        .map(|&tenant| (Owner::Tenant(tenant), index.quotas.account(tenant).tree.running == 0));
+    let mut members: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut tenants = Vec::new();
+    for (&handle, tenant) in state.tables().tenants().iter().filter(|(_, tenant)| !tenant.is_deleted()) {
+        let count = members.entry(berth_shares::holder(&tenant.name)).or_default();
+        *count += 1;
+        if *count <= TENANTS_PER_GROUP_MAX {
+            tenants.push((Owner::Tenant(handle), index.quotas.account(handle).tree.running == 0));
+        }
+    }
     let nodes =
         index.nodes().values().map(|&node| (Owner::Node(node), index.attempts_on(node).next().is_none()));
     let mut sampled = BTreeMap::new();
@@ -143,7 +150,7 @@ fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
         (*count <= SERVICES_PER_TENANT_MAX)
             .then(|| (Owner::Service(job), state.instances_of(job).next().is_none()))
     });
-    for (owner, is_idle) in tenants.chain(nodes).chain(services) {
+    for (owner, is_idle) in tenants.into_iter().chain(nodes).chain(services) {
         let sample = round.owners.entry(owner).or_insert(allocation(state, owner));
         add_measured(sample, [is_idle.then_some(0); 2]);
     }

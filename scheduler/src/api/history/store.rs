@@ -38,7 +38,7 @@ pub(super) enum Owner {
 /// The samples taken at one time.
 #[derive(Debug, Default)]
 pub(super) struct Round {
-    /// Every tenant and node that exists, and the sampled services.
+    /// Every node that exists, and the sampled tenants and services.
     pub(super) owners: BTreeMap<Owner, UsageSample>,
     /// The measured attempts, each with its top-level tenant.
     pub(super) attempts: Vec<(AttemptHandle, TenantHandle, UsageSample)>,

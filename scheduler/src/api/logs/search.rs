@@ -44,6 +44,10 @@ impl Search for Api {
         let caller = admitted.caller_scope().top().and_then(|tenant| state.tenant_named(tenant));
         let queue_key = caller.map(|tenant| state.index().quotas.top(tenant));
         if *admitted.scope() != Scope::Everything {
+            // The IDs exclude earlier tenants with these names, and the names exclude other clusters' imported logs.
+            let ids = admitted.scope().names().filter_map(|name| state.tenant_id(name));
+            let ids: Vec<String> = ids.map(|id| id.to_string()).collect();
+            query.require(Field::TenantId, ids.iter().map(String::as_str));
             query.require(Field::Tenant, admitted.scope().names());
         }
         if !admitted.may(Action::Manage) {

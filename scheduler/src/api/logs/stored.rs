@@ -17,6 +17,7 @@ use tonic::Status;
 use crate::api::runs::compacted::CompactedRun;
 use crate::api::{ReplyStream, error_status};
 use crate::logs::segments::SegmentSource;
+use crate::logs::tenant;
 
 /// Placeholder size for a gap whose real size is unknown.
 const UNKNOWN_GAP: u64 = 1;
@@ -37,7 +38,7 @@ pub(super) enum UnavailableReason {
 /// Metadata for reading an attempt's log from the store.
 #[derive(Debug, Clone)]
 pub(super) struct StoredLog {
-    tenant: String,
+    tenant_key: String,
     attempt: AttemptHandle,
     locator: v1::LogLocator,
     run_created_ms: u64,
@@ -66,7 +67,7 @@ impl StoredLog {
         let record = state.tables().attempts().get(attempt);
         let node = record.and_then(|record| state.tables().nodes().get(record.node));
         StoredLog {
-            tenant: state.tenant(state.job(run.job).tenant).name.clone(),
+            tenant_key: tenant::key_of_job(state, run.job),
             attempt,
             locator,
             run_created_ms: run.created.0,
@@ -77,7 +78,7 @@ impl StoredLog {
 
     pub(super) fn of_compacted(run: &CompactedRun, source: Source) -> StoredLog {
         StoredLog {
-            tenant: run.tenant.clone(),
+            tenant_key: run.tenant_key.clone(),
             attempt: AttemptHandle(source.attempt_handle),
             locator: v1::LogLocator {
                 run: source.run,
@@ -178,7 +179,7 @@ impl StoredLog {
             attempt_handle: self.attempt.0,
             ..Source::default()
         };
-        let stream = Stream::find(catalog, &self.tenant, &source, self.run_created_ms);
+        let stream = Stream::find(catalog, &self.tenant_key, &source, self.run_created_ms);
         let next = match request.from {
             None => 0,
             Some(From::Offset(offset)) => offset,
@@ -274,7 +275,7 @@ mod tests {
             };
             let text = format!("{task} {attempt}").into_bytes();
             let fragment = Fragment { source, text, time_ms: run.created_ms, ..Fragment::default() };
-            store.add(&RetentionGroup::Output("default".into()), Chunk::batch([fragment]), 0).unwrap();
+            store.add(&RetentionGroup::Output(run.tenant_key.clone()), Chunk::batch([fragment]), 0).unwrap();
         }
         let catalog = store.catalog();
 

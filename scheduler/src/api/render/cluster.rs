@@ -8,9 +8,9 @@ use berth_proto::{time, v1};
 use berth_state::State;
 use berth_state::shares::SharedResource;
 use berth_tls::Fingerprint;
-use berth_types::id::{NodeHandle, NotificationHandle, ResourceHandle, TenantHandle};
+use berth_types::id::{NodeHandle, NotificationHandle, TenantHandle};
 use berth_types::model::{
-    InstanceState, NodeState, Notification, NotificationState, Packing, Pool, PoolSpec, TenantDay,
+    InstanceState, NodeState, Notification, NotificationState, Packing, Pool, PoolSpec,
 };
 use berth_types::resources::NamedResources;
 
@@ -115,6 +115,7 @@ pub(in crate::api) fn tenant(state: &State, handle: TenantHandle) -> v1::TenantV
     let tenant = state.tenant(handle);
     let jobs = || jobs_of(state, handle, "");
     v1::TenantView {
+        id: tenant.id.to_string(),
         name: tenant.name.clone(),
         weight: tenant.weight_milli() as f64 / 1000.0,
         limit: tenant.limit.iter().map(|(name, amount)| (name.clone(), *amount)).collect(),
@@ -146,24 +147,6 @@ pub(in crate::api) fn tenant_with_shares(state: &State, handle: TenantHandle) ->
         }
     });
     v1::TenantView { shares: shares.into(), ..tenant(state, handle) }
-}
-
-pub(in crate::api) fn tenant_usage(state: &State, handle: TenantHandle, sum: &TenantDay) -> v1::TenantUsage {
-    let hours = |seconds: &BTreeMap<ResourceHandle, u128>| {
-        let hours = seconds
-            .iter()
-            .map(|(resource, sum)| (*resource, u64::try_from(sum.div_ceil(3600)).unwrap_or(u64::MAX)));
-        named_resources(state, &hours.collect())
-    };
-    v1::TenantUsage {
-        name: state.tenant(handle).name.clone(),
-        guarantee: named_resources(state, &state.index().quotas.account(handle).tree.guarantee),
-        used_hours: hours(&sum.used),
-        borrowed_hours: hours(&sum.borrowed),
-        owed: Some(time::duration(sum.owed_s * 1000)),
-        longest_owed: Some(time::duration(sum.longest_owed_s * 1000)),
-        preempted: sum.preempted,
-    }
 }
 
 /// Renders a notification with its delivery status.
@@ -200,5 +183,6 @@ fn shared_resource(resource: SharedResource) -> v1::SharedResource {
         SharedResource::Volumes => v1::SharedResource::Volumes,
         SharedResource::Blobs => v1::SharedResource::BlobSpace,
         SharedResource::Names => v1::SharedResource::ServiceNames,
+        SharedResource::Tenants => v1::SharedResource::Tenants,
     }
 }

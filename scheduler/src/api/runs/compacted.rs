@@ -11,6 +11,7 @@ use berth_types::id::RunId;
 use tonic::Status;
 
 use crate::api::{error_status, pagination};
+use crate::logs::tenant;
 
 /// Maximum number of log streams that one request examines. An attempt has two.
 const STREAMS_MAX: usize = 10_000;
@@ -19,15 +20,15 @@ const STREAMS_MAX: usize = 10_000;
 #[derive(Debug)]
 pub(in crate::api) struct CompactedRun {
     id: String,
-    pub(in crate::api) tenant: String,
+    pub(in crate::api) tenant_key: String,
     pub(in crate::api) created_ms: u64,
 }
 
 impl CompactedRun {
     pub(in crate::api) fn new(state: &State, id: RunId) -> CompactedRun {
         let summary = state.tables().summaries().get(&id).expect("the summary was just looked up");
-        let tenant = state.tenant(state.job(summary.job).tenant).name.clone();
-        CompactedRun { id: id.to_string(), tenant, created_ms: summary.created.0 }
+        let tenant_key = tenant::key_of_job(state, summary.job);
+        CompactedRun { id: id.to_string(), tenant_key, created_ms: summary.created.0 }
     }
 
     /// Finds the attempt whose log a request refers to.
@@ -97,8 +98,13 @@ impl CompactedRun {
     /// Returns the stored attempts of a task, or of all tasks if the name is empty.
     fn attempts(&self, catalog: &Catalog, task: &str, index: Option<u32>) -> Result<Vec<Source>, Status> {
         let task = (!task.is_empty()).then_some(task);
-        let filter =
-            AttemptFilter { tenant: &self.tenant, run: &self.id, since_ms: self.created_ms, task, index };
+        let filter = AttemptFilter {
+            tenant_key: &self.tenant_key,
+            run: &self.id,
+            since_ms: self.created_ms,
+            task,
+            index,
+        };
         let message = "cannot list the tasks of a compacted run: too many match; select a task and an index";
         filter.find(catalog, STREAMS_MAX).ok_or_else(|| error_status(ErrorCode::Invalid, message))
     }

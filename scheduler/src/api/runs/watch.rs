@@ -150,7 +150,7 @@ impl InitialSnapshot {
 }
 
 impl Watch {
-    /// Returns the next message, or `None` when the server shuts down.
+    /// Returns the next message, or `None` when the server shuts down or the selected run has been deleted.
     async fn next(&mut self) -> Option<Message> {
         loop {
             if let Some(message) = self.queue.pop_front().or_else(|| self.next_initial()) {
@@ -159,6 +159,14 @@ impl Watch {
             let view = self.views.latest();
             let more = self.enqueue_events(&view);
             if !more && self.queue.is_empty() && self.initial.is_none() {
+                // An erasure can remove a run before its last event is rendered.
+                if let Some(run) = self.selection.run
+                    && view.state.run_with_id(run).is_none()
+                    && view.state.tables().summaries().get(&run).is_none()
+                {
+                    return None;
+                }
+
                 match timeout(MARK_INTERVAL, self.views.changed()).await {
                     Ok(changed) => drop(changed?),
                     Err(_) => return self.seen.map(|seen| Message::Mark(v1::Mark { as_of: Some(id(seen)) })),
@@ -326,6 +334,17 @@ mod tests {
             panic!("expected the end of the initial snapshot")
         };
         assert_eq!(mark.as_of.unwrap().index, 1);
+    }
+
+    #[tokio::test]
+    async fn watch_of_a_missing_run_ends() {
+        let (mut cluster, views) = cluster();
+        cluster.start(1);
+        let seen = views.latest().last_event();
+        let mut watch = watch(views, Some(seen));
+        watch.selection.run = Some(RunId(7));
+
+        assert_eq!(watch.next().await, None);
     }
 
     /// Passes messages through [`until_ended`], and returns the error code of each item that comes out.

@@ -118,7 +118,7 @@ impl Pool {
 /// The pools of all callers.
 #[derive(Debug)]
 pub(super) struct Accounts {
-    /// By tenant and number of ancestors. Entries are never removed, but only operators can add tenants.
+    /// By tenant and number of ancestors. Entries are never removed, like the tenants' records.
     tenants: Mutex<BTreeMap<(TenantHandle, usize), Arc<Pool>>>,
     /// For nodes and join tokens, by subject. Idle entries are removed as the map grows.
     machines: Mutex<BTreeMap<String, Arc<Pool>>>,

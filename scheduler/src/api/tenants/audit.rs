@@ -2,10 +2,12 @@
 
 use berth_proto::v1::audit_server::Audit;
 use berth_proto::{time, v1};
+use berth_state::State;
+use berth_types::id::TenantHandle;
 use berth_types::model::AuditRecord;
 use tonic::{Request, Response, Status};
 
-use crate::api::{Api, pagination};
+use crate::api::{Api, allowed_tenants, pagination};
 use crate::auth::Resource;
 
 #[tonic::async_trait]
@@ -19,8 +21,11 @@ impl Audit for Api {
         let since_ms = time::timestamp_ms(request.since);
         let view = admitted.read(request.stale_ok).await?;
         let tables = view.state.tables();
+        let top = allowed_tenants(admitted.caller_scope(), &view.state)?.0;
         let is_visible = |record: &AuditRecord| {
-            record.at.0 >= since_ms && admitted.scope().includes(&record.audit_event.tenant)
+            record.at.0 >= since_ms
+                && (request.tenant.is_empty() || request.tenant == record.audit_event.tenant)
+                && is_within(&view.state, record, top)
         };
         let size = pagination::size(request.page_size);
         // Take one page of the newest events from each audit log, which is enough to build the
@@ -49,6 +54,15 @@ impl Audit for Api {
             next_page_token,
             as_of_index: view.applied.index,
         }))
+    }
+}
+
+/// Returns true if a record concerns `top` or one of its descendants, even a deleted one. `None` means the whole
+/// cluster. The record's tenant name would not do, because a later tenant can have it.
+fn is_within(state: &State, record: &AuditRecord, top: Option<TenantHandle>) -> bool {
+    match record.tenant_id.and_then(|id| state.tenant_with_id(id)) {
+        Some(tenant) => state.index().quotas.is_within(tenant, top),
+        None => top.is_none(),
     }
 }
 

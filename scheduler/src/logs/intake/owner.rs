@@ -11,12 +11,14 @@ use berth_types::model::AttemptState;
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 
+use crate::logs::tenant;
+
 /// Maximum number of candidate runs to check when resolving a run ID prefix.
 const RUNS_MAX: usize = 8;
 
 #[derive(Debug)]
-pub(super) struct Owner<'a> {
-    pub(super) tenant: &'a str,
+pub(super) struct Owner {
+    pub(super) tenant_key: String,
     pub(super) run: RunHandle,
     pub(super) placed: Timestamp,
     /// Whether the attempt exited with a nonzero code.
@@ -24,10 +26,10 @@ pub(super) struct Owner<'a> {
     pub(super) source: Source,
 }
 
-impl<'a> Owner<'a> {
+impl Owner {
     /// Finds the attempt that produced a log part. Returns `None` if the state has no such attempt on this
     /// node.
-    pub(super) fn of(state: &'a State, node: &str, part: &LogPart) -> Option<Owner<'a>> {
+    pub(super) fn of(state: &State, node: &str, part: &LogPart) -> Option<Owner> {
         // Look up the attempt by name, because finished array tasks cannot be found by attempt handle.
         let (run, rest) = part.name.split_once('.')?;
         let [number, index, task] = rest.rsplitn(3, '.').collect::<Vec<_>>()[..] else { return None };
@@ -59,7 +61,7 @@ impl<'a> Owner<'a> {
                 node: node.to_owned(),
             };
             is_own.then(|| Owner {
-                tenant: &state.tenant(job.tenant).name,
+                tenant_key: tenant::key_of_job(state, run.job),
                 run: handle,
                 has_failed,
                 placed,

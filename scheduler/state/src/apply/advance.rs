@@ -6,6 +6,7 @@ use berth_types::command::reply::Reply;
 use berth_types::model::Timer;
 use berth_types::time::Timestamp;
 
+use super::erasure;
 use crate::store::Change;
 use crate::triggers::due;
 use crate::{cluster, notifications, runs, services, store, triggers};
@@ -13,7 +14,7 @@ use crate::{cluster, notifications, runs, services, store, triggers};
 /// Processes due timers, except those that fire schedules. Tenants take turns, and the timers that exceed the
 /// budget stay due.
 pub(super) fn advance(cx: &mut Change<'_>) -> Reply {
-    let queues = due::timers_by_tenant(cx.state, cx.now).into_values().collect();
+    let queues = due::timers_by_tenant(cx.state, cx.now).into_iter().collect();
     // The work queues keep the entry's own budget, so that timers cannot starve them.
     cx.with_separate_budget(cx.state.limits.transitions, |cx| {
         cx.take_turns(queues, serve_timers);
@@ -70,6 +71,8 @@ fn handle_timer(cx: &mut Change<'_>, timer: Timer) {
         Timer::WorkItems => {}
         Timer::Postponed(work) => cx.enqueue_work(work.into()),
         Timer::RetryInstances(tenant) => runs::sync_tenant_later(cx, tenant),
+        Timer::StopTenant { tenant, from, is_idle } => erasure::stop_work(cx, tenant, from, is_idle),
+        Timer::EraseTenant(tenant) => erasure::erase_records(cx, tenant),
         Timer::Service(job) => services::reconcile_later(cx, job),
         Timer::PerNodeServices(from) => services::wake_node_dependent_services(cx, from),
         Timer::Health(attempt) => services::check_health_deadline(cx, attempt),

@@ -31,6 +31,7 @@ fn tenant_of_command(state: &State, command: &Command) -> Option<TenantHandle> {
         Command::Accept(windows) => &windows.tenant,
         Command::CreateToken(token) => &token.tenant,
         Command::RecordAudit(event) => &event.tenant,
+        Command::ApplyTenants { admin, .. } | Command::DeleteTenant { admin, .. } => admin.as_ref()?,
         Command::StopJob { tenant, .. }
         | Command::ReserveBlobs { tenant, .. }
         | Command::PauseJob { tenant, .. }

@@ -2,4 +2,5 @@
 //! commands.
 
 mod cascades;
+mod erasure;
 pub(crate) mod random;

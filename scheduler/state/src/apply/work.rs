@@ -16,9 +16,9 @@ use crate::{lineage, runs, services, store, triggers};
 pub(super) fn process_work_items(cx: &mut Change<'_>) {
     runs::open_steps(cx);
     while cx.has_budget() && !cx.queues.is_empty() {
-        let queues = mem::take(&mut cx.queues).into_iter().collect();
+        let queues = mem::take(&mut cx.queues).into_iter().map(|tenant| (Some(tenant), tenant)).collect();
         let unfinished = cx.take_turns(queues, |cx, tenant| serve_queue(cx, *tenant));
-        cx.queues.extend(unfinished);
+        cx.queues.extend(unfinished.into_iter().map(|(_, tenant)| tenant));
     }
     if cx.queues.iter().any(|tenant| store::next_work_item(cx.state, *tenant).is_some()) {
         cx.arm(cx.now, Timer::WorkItems);

@@ -17,6 +17,7 @@ use berth_types::time::Timestamp;
 
 use super::nodes::identity::check_binding;
 use super::tables;
+use super::tenants::deletion::keys_of;
 use crate::store::{Change, Holder, Memory, SharedResource};
 use crate::{hooks, store};
 
@@ -147,6 +148,16 @@ fn remove_token_tree(cx: &mut Change<'_>, root: TokenHash) {
     }
 }
 
+/// Revokes one of a deleted tenant's tokens, and those that were created with it. Returns false if it has none.
+pub(crate) fn erase_token(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
+    let Some(hash) = cx.state.index.tokens_of(tenant).next() else { return false };
+
+    let before = cx.state.tables.tokens().len();
+    remove_token_tree(cx, hash);
+    cx.spend_saturating(before - cx.state.tables.tokens().len());
+    true
+}
+
 pub(crate) fn require_auth(cx: &mut Change<'_>) -> Reply {
     cx.state.tables.header.auth_required = true;
     Reply::Done
@@ -213,6 +224,15 @@ pub(crate) fn delete_secret(cx: &mut Change<'_>, tenant: &str, name: String) -> 
     Ok(Reply::Done)
 }
 
+/// Removes one of a deleted tenant's secrets. Returns false if it has none.
+pub(crate) fn erase_secret(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
+    let first = cx.state.tables.secrets().range(keys_of(tenant)).next().map(|(key, _)| key.clone());
+    let Some(key) = first else { return false };
+
+    tables::secrets::remove(cx.state, &key);
+    true
+}
+
 pub(crate) fn reencrypt_secrets(cx: &mut Change<'_>, values: Vec<ReencryptedValue>) -> Reply {
     for ReencryptedValue { tenant, name, replaces, ciphertext } in values {
         let Some(tenant) = cx.state.tenant_named(&tenant) else { continue };
@@ -228,7 +248,8 @@ pub(crate) fn reencrypt_secrets(cx: &mut Change<'_>, values: Vec<ReencryptedValu
 /// Appends an audit event. If the log of its kind is full, the payer that holds the most loses its oldest events.
 pub(crate) fn record_audit_event(cx: &mut Change<'_>, audit_event: AuditEvent, from: String, payer: Holder) {
     let kind = audit_event.kind;
-    let record = AuditRecord { at: cx.now, by: cx.actor.clone(), from, audit_event, payer };
+    let tenant_id = cx.state.name_holder(&audit_event.tenant).map(|tenant| cx.state.tenant(tenant).id);
+    let record = AuditRecord { at: cx.now, by: cx.actor.clone(), from, audit_event, tenant_id, payer };
     macro_rules! append {
         ($log:ident, $account:ident) => {{
             tables::$log::insert(cx.state, cx.entry.index, record);

@@ -19,6 +19,7 @@ use self::identity::revoke_certificate;
 use super::pools::commands::{check_instance_not_leaving, on_instance_registered};
 use super::resources::{intern_resources, release_resources};
 use super::tables;
+use super::tenants::deletion::forget_confirmations;
 use crate::store::{Change, Memory};
 use crate::{State, hooks, store};
 
@@ -89,6 +90,9 @@ fn renew_node(cx: &mut Change<'_>, handle: NodeHandle, registration: Registratio
     let recovery = initial_recovery_state(cx);
     let previous = cx.state.node(handle).capacity.clone();
     release_resources(cx.state, &previous);
+    if cx.state.node(handle).journal != registration.journal {
+        forget_confirmations(cx.state, handle);
+    }
     let changed = tables::nodes::update(cx.state, handle, |node| {
         let node = Arc::make_mut(node);
         if node.journal != registration.journal {

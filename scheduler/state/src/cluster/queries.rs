@@ -2,7 +2,7 @@
 
 use berth_types::command::reply::Rejection;
 use berth_types::command::{TenantInTree, TenantSpec};
-use berth_types::id::{NodeHandle, ResourceHandle, TenantHandle, TokenHash};
+use berth_types::id::{NodeHandle, ResourceHandle, TenantHandle, TenantId, TokenHash};
 use berth_types::job_spec::JobSpec;
 use berth_types::model::{Node, NodeState, Tenant, Token};
 use berth_types::resources::Resources;
@@ -50,6 +50,28 @@ impl State {
 
     pub fn tenant_named(&self, name: &str) -> Option<TenantHandle> {
         self.index.tenants().get(name).copied()
+    }
+
+    /// Returns the identity of the tenant with this name, unless it was deleted.
+    pub fn tenant_id(&self, name: &str) -> Option<TenantId> {
+        self.tenant_named(name).map(|handle| self.tenant(handle).id)
+    }
+
+    /// Returns the tenant with this identity, even if it was deleted. A restored cluster does not know the tenants that were
+    /// created after its backup.
+    pub fn tenant_with_id(&self, id: TenantId) -> Option<TenantHandle> {
+        let tenant = self.tables.tenants().get(&id.handle())?;
+        (tenant.id == id).then_some(id.handle())
+    }
+
+    /// Like [`State::tenant_with_id`], but ignores deleted tenants.
+    pub(crate) fn live_tenant_with_id(&self, id: TenantId) -> Option<TenantHandle> {
+        self.tenant_with_id(id).filter(|handle| !self.tenant(*handle).is_deleted())
+    }
+
+    /// Returns the tenant that has this name, or the deleted one for which it is reserved.
+    pub fn name_holder(&self, name: &str) -> Option<TenantHandle> {
+        self.index.holder(name)
     }
 
     pub(crate) fn resolve_tenant(&self, name: &str) -> Result<TenantHandle, Rejection> {

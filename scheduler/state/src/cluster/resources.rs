@@ -59,7 +59,7 @@ impl Index {
         let amounts = (tables.classes().iter().map(|(_, class)| &class.resources))
             .chain(tables.nodes().iter().map(|(_, node)| &node.capacity))
             .chain(&guarantees);
-        let metered = tables.tenant_days().iter().flat_map(|(_, day)| day.used.keys().copied());
+        let metered = tables.usage_weeks().iter().map(|(&(_, (_, resource)), _)| resource);
         for resource in amounts.flat_map(Resources::iter).map(|(resource, _)| resource).chain(metered) {
             table::retain(&mut self.cluster.resource_users, resource);
         }

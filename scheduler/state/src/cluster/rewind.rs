@@ -27,6 +27,11 @@ pub(crate) fn rewind_cluster(cx: &mut Change<'_>, shift: Shift) {
             drain.deadline = drain.deadline.map(|due| shift.deadline(due));
         }
     });
+    tables::tenants::rewrite(cx.state, |tenant| {
+        if let Some(deletion) = &mut tenant.deletion {
+            shift.move_event(&mut deletion.at);
+        }
+    });
     tables::recent_usage::rewrite(cx.state, |usage| shift.move_event(&mut usage.updated));
     tables::pools::rewrite(cx.state, |pool| {
         shift.move_event(&mut pool.applied);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use berth_types::blob::{BlobKey, Digest};
 use berth_types::id::{JournalId, NodeHandle, ResourceHandle, TenantHandle, TokenHash};
 use berth_types::model::{
-    AuditRecord, BlobHolder, BlobRecord, Instance, Node, NodeIdentity, NodeState, Pool, RecentUsage,
-    RemovedNode, Secret, Tenant, Token,
+    AuditRecord, BlobHolder, BlobRecord, DataHost, Instance, Node, NodeIdentity, NodeState, Pool,
+    RecentUsage, RemovedNode, Secret, Tenant, Token,
 };
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
@@ -22,11 +22,23 @@ tables! {
     },
     4: tenants: ColdTable<TenantHandle, Tenant> {
         index pub tenants: OrdMap<String, TenantHandle> =
-            |&handle, tenant| (!tenant.deleted).then(|| (tenant.name.clone(), handle));
-        /// Every tenant that ever existed. Notifications can outlive their tenant.
-        index pub(crate) tenant_names: OrdMap<String, TenantHandle> =
-            |&handle, tenant| Some((tenant.name.clone(), handle));
+            |&handle, tenant| (!tenant.is_deleted()).then(|| (tenant.name.clone(), handle));
+        /// Also has the deleted tenants whose names are reserved.
+        index pub tenant_names: OrdMap<String, TenantHandle> =
+            |&handle, tenant| tenant.holds_name().then(|| (tenant.name.clone(), handle));
+        index pub(crate) deleted_tenants: OrdSet<(String, TenantHandle)> =
+            |&handle, tenant| tenant.is_deleted().then(|| (tenant.name.clone(), handle));
+        /// Deleted tenants, by their parent and by whether their records have been removed.
+        index pub(crate) deleted_children: OrdSet<(Option<TenantHandle>, bool, TenantHandle)> =
+            |&handle, tenant| tenant.deletion.map(|deletion| (tenant.parent, deletion.number.is_some(), handle));
+        /// Deleted tenants, by the number of their erasure.
+        index pub(crate) erasures: OrdMap<u64, TenantHandle> =
+            |&handle, tenant| tenant.erasure_number().map(|number| (number, handle));
+        charge descendants = |_, tenant| payer_of(tenant).map(|payer| (payer, u64::from(tenant.holds_name())));
+        charge memory = |_, tenant| payer_of(tenant).map(|payer| (payer, tenant.memory()));
     },
+    /// The number of the last erasure that each host has carried out.
+    400: confirmed_erasures: ColdTable<DataHost, u64>,
     23: recent_usage: ColdTable<TenantHandle, RecentUsage>,
     /// The nodes. Wrapped in `Arc` because node records are large and every agent report modifies one.
     14: nodes: HotTable<NodeHandle, Arc<Node>> {
@@ -50,6 +62,7 @@ tables! {
         /// The blobs without users, by the start of their lease.
         index pub(crate) unused_blobs: OrdSet<(Timestamp, BlobKey)> =
             |&key, blob| (blob.users == 0).then_some((blob.leased, key));
+        index pub(crate) unused_blobs_by_tenant: OrdSet<BlobKey> = |&key, blob| (blob.users == 0).then_some(key);
         charge blobs = |&(tenant, _), blob| Some((tenant, disk_bytes(blob.size)));
         charge memory = |&(tenant, _), _| Some((tenant, RECORD_MEMORY));
     },
@@ -100,4 +113,9 @@ tables! {
         /// The number of classes, nodes, guarantees and daily usage records that refer to each resource name.
         pub(crate) resource_users: OrdMap<ResourceHandle, u64>,
     }
+}
+
+/// Returns the tenant that pays for another's record. Those that only an operator can create are free.
+fn payer_of(tenant: &Tenant) -> Option<TenantHandle> {
+    berth_shares::prefix(&tenant.name).and(tenant.parent)
 }

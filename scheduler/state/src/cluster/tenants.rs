@@ -1,28 +1,32 @@
-//! The tenant hierarchy: `ApplyTenants` and `DeleteTenant`.
+//! The tenant hierarchy: `ApplyTenants`. A submodule deletes tenants.
 
 mod checks;
+pub(super) mod deletion;
+mod delegation;
 
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{TenantInTree, UpdateMask};
-use berth_types::id::TenantHandle;
+use berth_types::id::{TenantHandle, TenantId};
 use berth_types::model::{DEFAULT_TENANT, Tenant};
 
 use super::resources::{intern_resources, release_resources};
 use super::tables;
-use crate::store::{Change, QuotaTree};
+use crate::store::{Change, QuotaTree, TENANTS_MAX};
 use crate::{Index, State, Tables, hooks};
-
-const TENANTS_MAX: u64 = 100_000;
 
 pub(crate) fn apply_tenants(
     cx: &mut Change<'_>,
     updates: &[(TenantInTree, UpdateMask)],
     force: bool,
+    admin: Option<&str>,
 ) -> Result<Reply, Rejection> {
     let mut tenants = Vec::with_capacity(updates.len());
     for (index, (update, mask)) in updates.iter().enumerate() {
         let tenant = cx.state.tenant_in_tree(&update.spec.name).with_update(update, mask);
+        if let Some(admin) = admin {
+            delegation::check_request(cx.state, admin, &tenant)?;
+        }
         checks::resource_count_is_within_limit(index, &tenant)?;
         if !force {
             checks::resources_are_known(cx.state, index, &tenant, mask)?;
@@ -31,8 +35,16 @@ pub(crate) fn apply_tenants(
     }
 
     let before = cx.state.clone();
+    let rebuilds = tenants.iter().any(|tenant| before.rebuilds_quota_tree(tenant));
     cx.atomically(|cx| {
-        let changed = set_tenants(cx, tenants)?;
+        let changed = set_tenants(cx, tenants, rebuilds)?;
+        if let Some(admin) = admin {
+            let admin = before.resolve_tenant(admin)?;
+            delegation::check_shares(&before, cx.state, admin)?;
+            if rebuilds {
+                delegation::check_guarantees(&before, cx.state, admin)?;
+            }
+        }
         checks::guarantees_fit_parents(cx.state, &changed)?;
         if !force {
             checks::limits_cover_usage(&before, cx.state, &changed)?;
@@ -42,30 +54,42 @@ pub(crate) fn apply_tenants(
     })
 }
 
-fn set_tenants(cx: &mut Change<'_>, tenants: Vec<TenantInTree>) -> Result<Vec<TenantHandle>, Rejection> {
+fn set_tenants(
+    cx: &mut Change<'_>,
+    tenants: Vec<TenantInTree>,
+    rebuilds: bool,
+) -> Result<Vec<TenantHandle>, Rejection> {
     // Register all names first, so that a child can be listed before its parent.
     let handles = tenants.iter().map(|tenant| find_or_add_tenant(cx, &tenant.spec.name));
     let handles: Vec<TenantHandle> = handles.collect::<Result<_, _>>()?;
-    let mut tree_changed = false;
     for (handle, TenantInTree { spec, parent, policy: terms }) in handles.iter().zip(tenants) {
         if spec.weight == 0 && terms.weight_thousandths == 0 {
             return Err(Rejection::Invalid("tenant weight must be greater than 0".into()));
         }
+        checks::name_has_a_known_prefix(cx.state, &spec.name)?;
         let parent = if parent.is_empty() { None } else { Some(cx.state.resolve_tenant(&parent)?) };
         intern_resources(cx.state, &terms.guarantee);
         release_guarantee(cx, *handle);
         tables::tenants::update(cx.state, handle, |tenant| {
-            tree_changed |= tenant.parent != parent || tenant.policy != terms;
-            tree_changed |= tenant.limit.is_empty() != spec.limit.is_empty();
             (tenant.weight, tenant.limit, tenant.notify) = (spec.weight, spec.limit, spec.notify);
             (tenant.parent, tenant.policy) = (parent, terms);
         });
         cx.emit(StateEvent::TenantApplied(*handle));
     }
-    if tree_changed {
-        checks::parents_form_a_tree(cx.state)?;
+
+    if rebuilds {
+        for (_, tenant) in cx.state.tables.tenants().iter() {
+            checks::ancestors_are_valid(cx.state, tenant)?;
+        }
         cx.state.index.rebuild_quotas(&cx.state.tables);
+    } else {
+        for handle in &handles {
+            let tenant = cx.state.tenant(*handle).clone();
+            checks::ancestors_are_valid(cx.state, &tenant)?;
+            cx.state.index.quotas.update_tenant(*handle, &tenant);
+        }
     }
+
     for handle in &handles {
         hooks::sync_tenant_later(cx, *handle);
     }
@@ -78,43 +102,32 @@ fn release_guarantee(cx: &mut Change<'_>, tenant: TenantHandle) {
     release_resources(cx.state, &guarantee.unwrap_or_default());
 }
 
-/// Returns the tenant with this name, adding it if necessary. Recreating a deleted tenant reuses its
-/// record, because logs and past runs refer to the tenant by name.
+/// Returns the tenant with this name, adding it if necessary.
 fn find_or_add_tenant(cx: &mut Change<'_>, name: &str) -> Result<TenantHandle, Rejection> {
     if let Some(handle) = cx.state.tenant_named(name) {
         return Ok(handle);
     }
-    let tables = &mut cx.state.tables;
-    let index = &cx.state.index;
-    let handle = match index.holder(name) {
-        Some(deleted) => deleted,
-        None if tables.tenants().len() as u64 >= TENANTS_MAX => {
-            return Err(Rejection::Full { what: "tenants per cluster".into(), limit: TENANTS_MAX });
-        }
-        None => {
-            tables.header.next.tenant += 1;
-            TenantHandle(tables.header.next.tenant - 1)
-        }
-    };
-    tables::tenants::insert(cx.state, handle, Tenant::new(name.to_owned()));
-    cx.state.index.quotas.add_tenant(handle, None);
-    Ok(handle)
-}
-
-pub(crate) fn delete_tenant(cx: &mut Change<'_>, name: String) -> Result<Reply, Rejection> {
-    let handle = cx.state.resolve_tenant(&name)?;
-    if name == DEFAULT_TENANT {
+    if cx.state.name_holder(name).is_some() {
         return Err(Rejection::InUse(format!(
-            "cannot delete tenant `{name}`: it is the default for jobs that specify no tenant"
+            "cannot create tenant `{name}`: the name is reserved, because a deleted tenant had it; choose another name, or \
+             have an operator run `berth tenant release {name}`"
         )));
     }
-    checks::owns_nothing(cx.state, handle)?;
-    release_guarantee(cx, handle);
-    tables::recent_usage::remove(cx.state, &handle);
-    tables::tenants::insert(cx.state, handle, Tenant { deleted: true, ..Tenant::new(name) });
-    cx.state.index.rebuild_quotas(&cx.state.tables);
-    cx.emit(StateEvent::TenantApplied(handle));
-    Ok(Reply::Done)
+    if cx.state.index.tenant_names().len() as u64 >= TENANTS_MAX {
+        return Err(Rejection::Full {
+            what: "tenants and reserved names per cluster".into(),
+            limit: TENANTS_MAX,
+        });
+    }
+
+    let header = &mut cx.state.tables.header;
+    let handle = TenantHandle(header.next.tenant);
+    let id = TenantId::new(header.cluster_epoch, handle);
+    header.next.tenant += 1;
+
+    tables::tenants::insert(cx.state, handle, Tenant::new(id, name.to_owned()));
+    cx.state.index.quotas.add_tenant(handle, None);
+    Ok(handle)
 }
 
 /// Counts tasks that were placed for a tenant.
@@ -123,9 +136,28 @@ pub(crate) fn count_grants(cx: &mut Change<'_>, tenant: TenantHandle, tasks: u64
 }
 
 pub(crate) fn add_default_tenant(state: &mut State) {
-    tables::tenants::insert(state, TenantHandle(0), Tenant::new(DEFAULT_TENANT.to_owned()));
+    tables::tenants::insert(
+        state,
+        TenantHandle(0),
+        Tenant::new(TenantId::DEFAULT, DEFAULT_TENANT.to_owned()),
+    );
     state.tables.header.next.tenant = 1;
     state.index.rebuild_quotas(&state.tables);
+}
+
+impl State {
+    /// Returns true if these settings take time in proportion to the number of tenants. Adding a tenant without a
+    /// guarantee does not, and neither does changing limits.
+    pub fn rebuilds_quota_tree(&self, tenant: &TenantInTree) -> bool {
+        let before = self.tenant_in_tree(&tenant.spec.name);
+        let moves = self.tenant_named(&tenant.spec.name).is_some() && before.parent != tenant.parent;
+        let has_new_parent = !tenant.parent.is_empty() && self.tenant_named(&tenant.parent).is_none();
+
+        moves
+            || has_new_parent
+            || before.policy.guarantee != tenant.policy.guarantee
+            || before.policy.lending_limit != tenant.policy.lending_limit
+    }
 }
 
 impl Index {

@@ -4,6 +4,7 @@
 //! A change to a window only enqueues work items, so a change that affects a million windows does not block other
 //! commands (`docs/adr/0045`).
 
+pub(super) mod erasure;
 pub(super) mod link;
 pub(super) mod notify;
 pub(super) mod record;

@@ -267,7 +267,7 @@ fn manual_retry_resends_only_undelivered_notifications() {
 #[test]
 fn test_notification_is_not_retried() {
     let mut cluster = Cluster::new();
-    let test = Command::TestChannel { channel: "ops".into(), tenant: "acme".into() };
+    let test = Command::TestChannel { channel: "ops".into(), tenant: "default".into() };
     let Reply::Enqueued { notification } = cluster.execute(test) else { panic!() };
     assert_eq!(cluster.state.index().notifications_due(cluster.now).collect::<Vec<_>>(), [notification]);
     assert_eq!(

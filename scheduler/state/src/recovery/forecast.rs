@@ -149,7 +149,9 @@ impl Forecast {
 
     fn count(&mut self, after: &State, recovered: &RecoveredAttempt) {
         let labels = &recovered.labels;
-        let job = after.tenant_named(&labels.tenant).and_then(|tenant| after.job_named(tenant, &labels.job));
+        let job = after
+            .live_tenant_with_id(labels.tenant_id)
+            .and_then(|tenant| after.job_named(tenant, &labels.job));
         // Ignore jobs that were updated after the backup, because their spec already reflects the operator's
         // intent.
         let old = job

@@ -15,10 +15,11 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{AttemptReport, ConditionResult, RecoveredAttempt, RecoveredAttempts};
 use berth_types::encoding::hash;
-use berth_types::id::{AttemptHandle, JobHandle, NodeHandle};
+use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, TenantId};
 use berth_types::job_spec::{JoinPolicy, VolumeMount};
 use berth_types::model::{
     FileLocation, Promotion, RecoveryState, ReplayedRun, Restore, RestorePhase, RunCause, Timer, Volume,
+    VolumeDir,
 };
 use berth_types::name::NameKind;
 use berth_types::time::Timestamp;
@@ -146,9 +147,11 @@ fn adopt_volume(
     dir: &str,
     unknown: &mut BTreeMap<NodeHandle, Vec<String>>,
 ) -> Option<()> {
-    let (tenant, name, number) = Volume::parse_dir_name(dir)?;
-    let tenant =
-        cx.state.tenant_named(tenant).filter(|tenant| cx.state.may_run_on(*tenant, cx.state.node(node)))?;
+    let VolumeDir { tenant_id, name, number, .. } = Volume::parse_dir_name(dir)?;
+    let tenant = cx
+        .state
+        .live_tenant_with_id(tenant_id)
+        .filter(|tenant| cx.state.may_run_on(*tenant, cx.state.node(node)))?;
     let known = cx.state.volume(tenant, name).map(|volume| volume.number);
     if known == Some(number) {
         return Some(());
@@ -174,14 +177,14 @@ fn adopt_volume(
             && let FileLocation::Node(home) = replaced.files
             && cx.state.tables.nodes().get(home).is_some()
         {
-            unknown.entry(home).or_default().push(replaced.dir_name(&cx.state.tenant(tenant).name, name));
+            unknown.entry(home).or_default().push(replaced.dir_name(cx.state.tenant(tenant), name));
         }
     })
 }
 
 fn is_volume_dir(dir: &str) -> bool {
     Volume::parse_dir_name(dir)
-        .is_some_and(|(tenant, name, _)| NameKind::Object.is_valid(tenant) && NameKind::Object.is_valid(name))
+        .is_some_and(|dir| NameKind::Object.is_valid(dir.tenant) && NameKind::Object.is_valid(dir.name))
 }
 
 /// Returns the key of a task (or of its whole step, if `index` is `None`) in the `latest_recovered` table.
@@ -202,8 +205,8 @@ fn cancel_key(recovered: &RecoveredAttempt) -> u128 {
 
 /// Returns the key in the `latest_recovered` table for one run of a downstream job, or for all its runs if
 /// `logical_date` is `None`.
-fn downstream_key(tenant: &str, job: &str, logical_date: Option<Timestamp>) -> u128 {
-    hash::fingerprint(&(("downstream".to_owned(), tenant.to_owned()), (job.to_owned(), logical_date)))
+fn downstream_key(tenant: TenantId, job: &str, logical_date: Option<Timestamp>) -> u128 {
+    hash::fingerprint(&(("downstream".to_owned(), tenant), (job.to_owned(), logical_date)))
 }
 
 /// Stores a batch of recovered attempts from a node. Idempotent.
@@ -265,8 +268,8 @@ fn store_recovered_attempt(
     if let Some(origin) =
         recovered.origin.as_ref().filter(|origin| matches!(origin.cause, RunCause::After(_)))
     {
-        record_latest(cx, downstream_key(&labels.tenant, &labels.job, Some(origin.logical_date)), handle);
-        record_latest(cx, downstream_key(&labels.tenant, &labels.job, None), handle);
+        record_latest(cx, downstream_key(labels.tenant_id, &labels.job, Some(origin.logical_date)), handle);
+        record_latest(cx, downstream_key(labels.tenant_id, &labels.job, None), handle);
     }
     insert_recovered(cx.state, node, Arc::new(recovered));
 }
@@ -278,7 +281,7 @@ fn may_have_run(cx: &Change<'_>, node: NodeHandle, recovered: &RecoveredAttempt)
     let labels = &recovered.labels;
     let Some(node) = state.tables.nodes().get(node) else { return false };
     let of_run = state.run_with_id(labels.run).map(|run| state.job(state.run(run).job).tenant);
-    let tenant = of_run.or_else(|| state.tenant_named(&labels.tenant));
+    let tenant = of_run.or_else(|| state.tenant_with_id(labels.tenant_id));
     // An attempt of an unknown tenant matches no job, and is only listed as dropped.
     tenant.is_none_or(|tenant| state.may_run_on(tenant, node))
 }
@@ -318,7 +321,7 @@ pub(crate) fn downstream_run_recovered(cx: &Change<'_>, job: JobHandle, logical_
         return false;
     }
     let job = cx.state.job(job);
-    let key = |logical_date| downstream_key(&cx.state.tenant(job.tenant).name, &job.name, logical_date);
+    let key = |logical_date| downstream_key(cx.state.tenant(job.tenant).id, &job.name, logical_date);
     let has_later = pending_recovered(cx, key(None)).is_some();
     // If the job was added or changed after the backup, it may not have existed yet when the upstream run
     // finished.

@@ -440,12 +440,16 @@ fn run_keeps_version_when_spec_changes_before_resume() {
 #[test]
 fn volumes_created_after_backup_are_adopted_or_left_alone() {
     let mut original = OriginalCluster::new();
-    original.volumes = vec!["default.data.3".into(), "default.data.7".into(), "new-tenant.data.8".into()];
+    original.volumes = vec![
+        "default.data.0000000000000000.3".into(),
+        "default.data.0000000000000000.7".into(),
+        "new-tenant.data.0000000000000009.8".into(),
+    ];
     let state = original.restore(&[0]).resumed().state;
     assert_eq!(state.volume(TenantHandle(0), "data").unwrap().number, 7);
     assert_eq!(
         **state.tables().unknown_volumes().get(&NodeHandle(0)).unwrap(),
-        ["default.data.3", "new-tenant.data.8"]
+        ["default.data.0000000000000000.3", "new-tenant.data.0000000000000009.8"]
     );
 }
 
@@ -510,8 +514,12 @@ proptest! {
 #[test]
 fn adopting_many_unknown_volumes_updates_their_list_once() {
     let mut original = OriginalCluster::new();
-    original.volumes = (0..2_000).map(|number| format!("gone.data.{number}")).collect();
-    original.volumes.extend(["gone.data.0".to_owned(), "../x.data.1".to_owned(), "junk".to_owned()]);
+    original.volumes = (0..2_000).map(|number| format!("gone.data.0000000000000009.{number}")).collect();
+    original.volumes.extend([
+        "gone.data.0000000000000009.0".to_owned(),
+        "../x.data.0000000000000009.1".to_owned(),
+        "junk".to_owned(),
+    ]);
     let restored = original.restore(&[0]);
     let before = crate::table::ACCESSES.get();
     let restored = restored.resumed();

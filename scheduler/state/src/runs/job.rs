@@ -21,7 +21,9 @@ use self::control::resolve_job;
 use self::versions::{current_version, record_source, record_version};
 use super::admission::admit::{fill_free_slots, wake_job};
 use super::charges::{check_queue_limit, check_room_for_run};
-use super::run::{RunRequest, cancel_run, check_run_capacity, dated_request, request_run};
+use super::run::kill::kill_attempts_of;
+use super::run::stop::{Termination, terminate_run};
+use super::run::{RunRequest, check_run_capacity, dated_request, request_run};
 use super::specs::{intern_spec, new_classes, release_spec};
 use super::templates::check_not_instance;
 use super::templates::instances::sync_instances_later;
@@ -253,9 +255,10 @@ pub(crate) fn continue_stopping(cx: &mut Change<'_>, job: JobHandle) {
 }
 
 /// Cancels the runs of a stopped job until the Raft log entry's work budget is exhausted. A timer handles
-/// the remaining runs.
+/// the remaining runs. Those of a deleted tenant are killed.
 fn stop_runs(cx: &mut Change<'_>, handle: JobHandle, stopping: Stopping) {
     let Stopping { by, mut from, until } = stopping;
+    let kills = cx.state.tenant(cx.state.job(handle).tenant).is_deleted();
     let mut left = None;
     while let Some(run) = cx.state.index.next_active_run(handle, from).filter(|run| *run < until) {
         if !cx.try_spend() {
@@ -263,7 +266,10 @@ fn stop_runs(cx: &mut Change<'_>, handle: JobHandle, stopping: Stopping) {
             cx.arm(cx.now, Timer::StopJob(handle));
             break;
         }
-        cancel_run(cx, run, &by);
+        terminate_run(cx, run, &by, Termination::Cancel { skip_finally: kills });
+        if kills {
+            kill_attempts_of(cx, run);
+        }
         from = RunHandle(run.0 + 1);
     }
     if cx.state.job(handle).stopping.as_deref() != left.as_ref() {

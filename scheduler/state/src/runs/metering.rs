@@ -1,159 +1,226 @@
-//! Usage metering: records each tenant's resource usage, and the time during which its guarantee was unmet.
+//! Usage metering: the resource-time that was allocated to each tenant's attempts, by UTC day (`docs/adr/0195`).
 //!
-//! The state is constant between commands, so no timer is needed: the first command in each second accounts
-//! for all whole seconds since the previous command.
+//! An attempt is recorded once, when it ends. A [`UsageReport`] adds the attempts that are still live.
 
 mod contention;
+mod guarantees;
+mod report;
+#[cfg(test)]
+mod tests;
 
-use std::collections::BTreeSet;
-use std::ops::{Range, RangeBounds, RangeInclusive};
+use std::ops::Range;
+use std::sync::Arc;
 
-use berth_types::id::TenantHandle;
-use berth_types::model::{TenantDay, USAGE_RETENTION_DAYS};
+use berth_types::id::{AttemptHandle, ResourceHandle, TenantHandle};
+use berth_types::model::{Attempt, AttemptState, USAGE_RETENTION_DAYS};
+use berth_types::resources::Resources;
 use berth_types::time::{Millis, Timestamp};
 
+use super::history::RunEnd;
 use super::tables;
-use crate::store::Balance;
+use crate::store::{Change, Shift};
 use crate::{State, cluster};
 
-pub(super) use contention::count_contended_usage;
+pub use self::report::{DailyUsage, UsageReport};
 
-const DAY_S: u64 = 86_400;
+pub(super) use self::contention::count_contended_usage;
+pub(super) use self::guarantees::count_preemption;
 
-/// The usage records of recent days, which are summed only for the tenants that a caller asks for.
-#[derive(Debug)]
-pub struct RecentUsage {
-    state: State,
-    days: RangeInclusive<u64>,
+const DAY: Millis = Millis::from_secs(86_400);
+const WEEK_DAYS: u64 = 7;
+/// The number of expired records that one log entry deletes from each table.
+const EXPIRIES_MAX: usize = 1_000;
+/// Finished attempts are not corrected for a smaller clock reset, because nodes' clocks may differ by as much.
+pub const CORRECTED_LEAD_MIN: Millis = Millis::from_secs(60);
+
+type WeekKey = (u64, (TenantHandle, ResourceHandle));
+
+/// Returns the number of days since the Unix epoch.
+pub fn day_of(time: Timestamp) -> u64 {
+    time.0 / DAY.0
 }
 
-impl RecentUsage {
-    /// Covers the last `days` days, including today until `now`.
-    pub fn new(state: &State, days: u64, now: Timestamp) -> RecentUsage {
-        let first = (day_of(now) + 1).saturating_sub(days);
-        let last = day_of(now.max(state.time()));
+pub fn start_of_day(day: u64) -> Timestamp {
+    Timestamp(day.saturating_mul(DAY.0))
+}
 
-        let mut state = state.clone();
-        meter_until(&mut state, now);
-        RecentUsage { state, days: first..=last }
+/// Returns the first day that can be reported at `now`.
+pub fn first_retained_day(now: Timestamp) -> u64 {
+    (day_of(now) + 1).saturating_sub(USAGE_RETENTION_DAYS)
+}
+
+/// A half-open interval of cluster time. It is empty unless `start` is before `end`.
+#[derive(Debug, Clone, Copy)]
+struct Span {
+    start: Timestamp,
+    end: Timestamp,
+}
+
+impl Span {
+    /// Returns the time for which an attempt is charged, up to `now`.
+    fn of(attempt: &Attempt, now: Timestamp) -> Span {
+        let start = attempt.placed;
+        let AttemptState::Ended { at, .. } = attempt.state else { return Span { start, end: now } };
+
+        // The node's clock gives the end, because an outage can delay its report. If that clock is behind, the
+        // duration that it has measured is still right.
+        let duration = at.since(attempt.started.unwrap_or(at));
+        Span { start, end: at.max(start + duration).min(now) }
     }
 
-    /// Returns the start of the first day.
-    pub fn since(&self) -> Timestamp {
-        Timestamp(self.days.start() * DAY_S * 1000)
+    fn within(self, days: Range<u64>) -> Span {
+        Span { start: self.start.max(start_of_day(days.start)), end: self.end.min(start_of_day(days.end)) }
     }
 
-    pub fn total(&self, tenant: TenantHandle) -> TenantDay {
-        let mut sum = TenantDay::default();
-        for number in self.days.clone() {
-            let Some(day) = self.state.tables.tenant_days().get(&(number, tenant)) else { continue };
-            for (sum, day) in [(&mut sum.used, &day.used), (&mut sum.borrowed, &day.borrowed)] {
-                day.iter().for_each(|(resource, amount)| *sum.entry(*resource).or_default() += amount);
-            }
-            sum.owed_s += day.owed_s;
-            sum.longest_owed_s = sum.longest_owed_s.max(day.longest_owed_s);
-            sum.preempted += day.preempted;
+    fn days(self) -> Range<u64> {
+        if self.start >= self.end {
+            return 0..0;
         }
-        sum
+        day_of(self.start)..self.end.0.div_ceil(DAY.0)
+    }
+
+    fn millis_on(self, day: u64) -> u128 {
+        let part = self.within(day..day + 1);
+        part.end.since(part.start).0.into()
     }
 }
 
-/// Records usage for the whole seconds between the state's current time and `now`.
+fn weeks_of(days: &Range<u64>) -> Range<u64> {
+    days.start / WEEK_DAYS..days.end.div_ceil(WEEK_DAYS)
+}
+
+fn days_of(week: u64) -> Range<u64> {
+    week * WEEK_DAYS..(week + 1) * WEEK_DAYS
+}
+
+/// Adds an attempt that has just ended to its tenant's usage.
+pub(super) fn record_attempt(cx: &mut Change<'_>, handle: AttemptHandle, tenant: TenantHandle) {
+    let now = cx.state.time();
+    let attempt = cx.state.attempt(handle);
+    let span = Span::of(attempt, now);
+    let resources = cx.state.class(attempt.class).resources.clone();
+
+    // While a gap holds retention, the days around its start may turn out to be the present.
+    let recent = first_retained_day(now)..day_of(now) + 1;
+    let held_at = cx.state.retention_time(now);
+    let held = first_retained_day(held_at)..recent.start.min(day_of(held_at) + USAGE_RETENTION_DAYS);
+
+    for part in [span.within(held), span.within(recent)] {
+        update_weeks(cx.state, tenant, &resources, part, u128::saturating_add);
+
+        // The first week is part of the attempt's own transition.
+        let further_weeks = weeks_of(&part.days()).skip(1).count();
+        cx.spend_saturating(further_weeks * resources.iter().count());
+    }
+}
+
+/// Combines the sum of each day with the resource-time of `span` on that day.
+fn update_weeks(
+    state: &mut State,
+    tenant: TenantHandle,
+    resources: &Resources,
+    span: Span,
+    combine: impl Fn(u128, u128) -> u128,
+) {
+    for week in weeks_of(&span.days()) {
+        for (resource, amount) in resources.iter() {
+            let key = (week, (tenant, resource));
+            if state.tables.usage_weeks().peek(&key).is_none() {
+                cluster::retain_resource(state, resource);
+                tables::usage_weeks::insert(state, key, Arc::new(days_of(week).map(|_| 0).collect()));
+            }
+
+            tables::usage_weeks::update_unindexed(state, &key, |sums| {
+                for (day, sum) in days_of(week).zip(Arc::make_mut(sums).iter_mut()) {
+                    *sum = combine(*sum, u128::from(amount) * span.millis_on(day));
+                }
+            });
+        }
+    }
+}
+
+fn remove_week(state: &mut State, key: WeekKey) {
+    let (_, (_, resource)) = key;
+    tables::usage_weeks::remove(state, &key);
+    cluster::release_resource(state, resource);
+}
+
+/// Accounts for the waiting between the state's time and `now`, and deletes expired records. The first command in each
+/// second does this, so no timer is needed.
 pub(crate) fn meter_until(state: &mut State, now: Timestamp) {
-    let from = state.time().0 / 1000;
-    let until = now.0 / 1000;
-    if until <= from {
+    let seconds = (now.0 / 1000).saturating_sub(state.time().0 / 1000);
+    if seconds == 0 {
         return;
     }
 
-    contention::count_idle_reservations(state, Millis::from_secs(until - from));
+    contention::count_idle_reservations(state, Millis::from_secs(seconds));
+    guarantees::count_owed_until(state, now);
 
-    let oldest = (until / DAY_S + 1).saturating_sub(USAGE_RETENTION_DAYS);
-    let owed = owed(state);
-    let quotas = state.index.quotas.clone();
-    for day in (from / DAY_S).max(oldest)..=(until - 1) / DAY_S {
-        let seconds = from.max(day * DAY_S)..until.min((day + 1) * DAY_S);
-        for (tenant, account) in quotas.accounts() {
-            let is_owed = owed.contains(&tenant);
-            if is_owed || account.tree.running > 0 {
-                retain_new_resources(state, (day, tenant), &account.tree);
-                update_day(state, (day, tenant), |record| count(record, &account.tree, is_owed, &seconds));
-            }
+    let first_day = first_retained_day(state.retention_time(now));
+    for _ in 0..EXPIRIES_MAX {
+        match state.tables.usage_weeks().first_key().copied() {
+            Some(key @ (week, _)) if week < first_day / WEEK_DAYS => remove_week(state, key),
+            Some(_) | None => break,
         }
     }
-    let retained = (day_of(state.retention_time(now)) + 1).saturating_sub(USAGE_RETENTION_DAYS);
-    delete_days(state, ..(retained, TenantHandle(0)));
-}
-
-/// Deletes the usage records in a range of `(day, tenant)`.
-pub(crate) fn delete_days(state: &mut State, range: impl RangeBounds<(u64, TenantHandle)>) {
-    let old: Vec<_> = state.tables.tenant_days().range(range).map(|(key, _)| *key).collect();
-    for key in old {
-        let used = tables::tenant_days::remove(state, &key).map(|day| day.used).unwrap_or_default();
-        used.into_keys().for_each(|resource| cluster::release_resource(state, resource));
+    for _ in 0..EXPIRIES_MAX {
+        let oldest = state.tables.tenant_days().first_key().copied();
+        let Some(key) = oldest.filter(|(day, _)| *day < first_day) else { break };
+        tables::tenant_days::remove(state, &key);
     }
 }
 
-pub(super) fn count_preemption(state: &mut State, victim: TenantHandle) {
-    let today = day_of(state.time());
-    let quotas = state.index.quotas.clone();
-    for (tenant, _) in quotas.path(victim) {
-        update_day(state, (today, tenant), |record| record.preempted += 1);
+/// Records the attempts that ended while the clock was ahead at their corrected times, and deletes the days that have
+/// not begun. It must precede the rewind of runs and attempts.
+pub(crate) fn rewind_usage(state: &mut State, shift: Shift) {
+    if shift.by < CORRECTED_LEAD_MIN {
+        return;
     }
+
+    let days = first_retained_day(shift.to)..day_of(shift.to) + 1;
+    let before = state.clone();
+    for (_, attempt) in before.tables.attempts().iter() {
+        let Some((tenant, resources, span)) = recorded_charge(&before, attempt) else { continue };
+        if span.end <= shift.to {
+            continue;
+        }
+
+        let corrected = Span { start: shift.event(span.start), end: shift.event(span.end) };
+        update_weeks(state, tenant, resources, span.within(days.clone()), u128::saturating_sub);
+        update_weeks(state, tenant, resources, corrected.within(days.clone()), u128::saturating_add);
+    }
+
+    delete_days_from(state, days.end);
 }
 
-/// Returns the number of days since the Unix epoch.
-pub(crate) fn day_of(time: Timestamp) -> u64 {
-    time.0 / 1000 / DAY_S
+/// Returns what an attempt was charged. Returns `None` if it is live, or if its run's records are partly deleted.
+fn recorded_charge<'a>(state: &'a State, attempt: &Attempt) -> Option<(TenantHandle, &'a Resources, Span)> {
+    if attempt.is_live() {
+        return None;
+    }
+
+    let step = state.tables.steps().get(state.tables.tasks().get(attempt.task)?.step)?;
+    let run = state.tables.runs().get(step.run)?;
+    let class = state.tables.classes().get(&attempt.class)?;
+    let recorded_by = RunEnd::of(run).map_or(state.time(), |end| end.at);
+    Some((state.job(run.job).tenant, &class.resources, Span::of(attempt, recorded_by)))
 }
 
-/// Keeps the names of the resources that are about to be added to a day's record.
-fn retain_new_resources(state: &mut State, key: (u64, TenantHandle), balance: &Balance) {
-    for (resource, _) in balance.used.iter() {
-        if !state.tables.tenant_days().get(&key).is_some_and(|day| day.used.contains_key(&resource)) {
-            cluster::retain_resource(state, resource);
+fn delete_days_from(state: &mut State, first: u64) {
+    let days = state.tables.tenant_days().clone();
+    for (key, _) in days.range((first, TenantHandle(0))..) {
+        tables::tenant_days::remove(state, key);
+    }
+
+    let weeks = state.tables.usage_weeks().clone();
+    for (&key, sums) in weeks.range((first / WEEK_DAYS, (TenantHandle(0), ResourceHandle(0)))..) {
+        let (week, _) = key;
+        let kept: Vec<u128> =
+            days_of(week).zip(sums.iter()).map(|(day, sum)| if day < first { *sum } else { 0 }).collect();
+        if kept.iter().all(|sum| *sum == 0) {
+            remove_week(state, key);
+        } else {
+            tables::usage_weeks::insert(state, key, Arc::new(kept));
         }
     }
-}
-
-fn update_day(state: &mut State, key: (u64, TenantHandle), f: impl FnOnce(&mut TenantDay)) {
-    if state.tables.tenant_days().get(&key).is_none() {
-        tables::tenant_days::insert(state, key, TenantDay::default());
-    }
-    tables::tenant_days::update(state, &key, f);
-}
-
-fn count(record: &mut TenantDay, balance: &Balance, is_owed: bool, seconds: &Range<u64>) {
-    let duration = seconds.end - seconds.start;
-    for (resource, used) in balance.used.iter() {
-        *record.used.entry(resource).or_default() += u128::from(used) * u128::from(duration);
-        *record.borrowed.entry(resource).or_default() +=
-            u128::from(balance.borrowed(resource)) * u128::from(duration);
-    }
-    if is_owed {
-        let start = if record.last_owed.1 == seconds.start { record.last_owed.0 } else { seconds.start };
-        record.last_owed = (start, seconds.end);
-        record.owed_s += duration;
-        record.longest_owed_s = record.longest_owed_s.max(seconds.end - start);
-    }
-}
-
-/// Returns the tenants whose guarantee is unmet: they have a task that is still queued even though it fits
-/// within their guarantee.
-fn owed(state: &State) -> BTreeSet<TenantHandle> {
-    let quotas = &state.index.quotas;
-    let waiting = state.waiting_tenants(TenantHandle(0));
-    let mut owed = BTreeSet::new();
-    for tenant in waiting.filter(|tenant| quotas.is_guaranteed(*tenant)) {
-        for step in state.queue_head(tenant) {
-            let requested = state.request_of(step).times(state.placed_together(step));
-            owed.extend(
-                quotas
-                    .path(tenant)
-                    .filter(|(_, account)| account.tree.covers(&requested))
-                    .map(|(owner, _)| owner),
-            );
-        }
-    }
-    owed
 }

@@ -359,14 +359,13 @@ fn end_run(cx: &mut Change<'_>, handle: RunHandle) {
     }
 }
 
-/// Derives a run ID from the tenant, the job, and the idempotency key or logical date.
+/// Derives a run ID from the tenant's identity, the job, and the idempotency key or logical date.
 pub(crate) fn run_id(state: &State, job: JobHandle, cause: RunCause, logical_date: Timestamp) -> RunId {
     let record = state.job(job);
     let mut hash = blake3::Hasher::new();
-    for text in [&state.tenant(record.tenant).name, &record.name] {
-        hash.update(&(text.len() as u64).to_le_bytes());
-        hash.update(text.as_bytes());
-    }
+    hash.update(&state.tenant(record.tenant).id.0.to_le_bytes());
+    hash.update(&(record.name.len() as u64).to_le_bytes());
+    hash.update(record.name.as_bytes());
     match cause {
         // A manual run is identified by its idempotency key alone, so a repeated request maps to the same
         // run.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use berth_types::id::{
-    AttemptHandle, ClassHandle, JobHandle, NodeHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle,
-    TenantHandle,
+    AttemptHandle, ClassHandle, JobHandle, NodeHandle, ResourceHandle, RunHandle, RunId, SpecHandle,
+    StepHandle, TaskHandle, TenantHandle,
 };
 use berth_types::model::{
     Attempt, AttemptImage, AttemptState, BlockedOn, ControlAttempt, ControlSubject, DoneTask, FileLocation,
@@ -21,7 +21,7 @@ use super::history::RunEnd;
 use super::index::{NodeAllocation, QueueKey};
 use super::outputs::ValueBlock;
 use super::semaphores::SemaphoreIndex;
-use crate::store::{ColdTable, Counter, HandleSet, HotTable, Memory, tables};
+use crate::store::{ColdTable, Counter, HandleSet, HotTable, Memory, USAGE_WEEK_BYTES, tables};
 
 tables! {
     owner: runs;
@@ -37,6 +37,8 @@ tables! {
     6: jobs: HotTable<JobHandle, Job> {
         index pub jobs: OrdMap<(TenantHandle, String), JobHandle> =
             |&handle, job| (!job.deleted).then(|| ((job.tenant, job.name.clone()), handle));
+        /// All jobs by tenant, including the deleted ones that still have a record.
+        index pub(crate) job_records: OrdSet<(TenantHandle, JobHandle)> = |&handle, job| Some((job.tenant, handle));
         charge memory = |_, job| (!job.deleted).then(|| (job.tenant, job.memory()));
     },
     /// Whether each logical date ran or was skipped, by job and date.
@@ -128,8 +130,13 @@ tables! {
     20: reservations: ColdTable<StepHandle, Reservation>,
     /// Attempts that were preempted for another tenant.
     21: preemptions: ColdTable<AttemptHandle, Preemption>,
-    /// Daily usage, keyed by days since the Unix epoch.
+    /// Unmet guarantees and preemptions, keyed by days since the Unix epoch.
     22: tenant_days: ColdTable<(u64, TenantHandle), TenantDay>,
+    /// What a tenant's finished attempts were allocated on each of seven days, in resource-milliseconds. It is keyed by
+    /// weeks since the Unix epoch, and outlives the tenant.
+    29: usage_weeks: ColdTable<(u64, (TenantHandle, ResourceHandle)), Arc<Vec<u128>>> {
+        charge memory = |&(_, (tenant, _)), _| Some((tenant, USAGE_WEEK_BYTES));
+    },
     /// Compact records for the array tasks of finished runs. These tasks are no longer in `tasks`.
     50: done_tasks: HotTable<TaskHandle, DoneTask>,
     /// Persistent tenant directories that outlive runs, by name.

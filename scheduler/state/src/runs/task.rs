@@ -296,6 +296,7 @@ fn close_attempt(
         attempt.started = attempt.started.or(started);
         attempt.state.transition_to(ended);
     });
+    metering::record_attempt(cx, handle, tenant);
     cx.emit(StateEvent::AttemptEnded { attempt: handle, node: attempt.node });
     (attempt.task, reason)
 }

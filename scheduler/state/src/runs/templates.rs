@@ -83,6 +83,11 @@ impl State {
 }
 
 fn next_instance_action(state: &State, tenant: TenantHandle, name: &str) -> Option<Action> {
+    // The erasure of a tenant also removes its instances.
+    if state.tenant(tenant).is_deleted() {
+        return None;
+    }
+
     let instance = state.instance_named(tenant, name);
     let Some(template) = state.template_for(tenant, name) else {
         let (instance, _) = instance?;
@@ -135,9 +140,13 @@ pub(super) fn check_not_instance(
     )))
 }
 
-/// Rejects new runs of a template, of a service, and of an instance that its template has stopped.
+/// Rejects new runs of a deleted tenant, of a template, of a service, and of an instance that its template has stopped.
 pub(crate) fn check_runnable(state: &State, handle: JobHandle) -> Result<(), Rejection> {
     let job = state.job(handle);
+    let tenant = state.tenant(job.tenant);
+    if tenant.is_deleted() {
+        return Err(Rejection::UnknownTenant(tenant.name.clone()));
+    }
     if state.is_template(handle) {
         return Err(not_runnable(&job.name));
     }

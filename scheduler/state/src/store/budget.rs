@@ -4,11 +4,12 @@
 //! creating the steps of one run, is never split, so an entry can exceed its budget by one unit. The charges decide
 //! which entry makes a change, so they must be the same in all releases that share a feature level.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 
 use berth_types::encoding::hash;
 
+use super::Holder;
 use super::change::Change;
 
 /// Reading this many records costs about as much as one state transition.
@@ -62,16 +63,52 @@ impl Change<'_> {
         self.budget = budget;
     }
 
-    /// Serves queues in round-robin order, each with an equal share of the remaining budget. `serve` returns true if
-    /// its queue needs another turn. Returns the queues that still do when the budget is exhausted.
+    /// Serves one queue for each holder. Siblings in the tenant tree get equal shares of their parent's part of the
+    /// remaining budget. `serve` returns true if its queue needs another turn. Returns the queues that still do when
+    /// the budget is exhausted.
     pub(crate) fn take_turns<Q>(
         &mut self,
+        queues: VecDeque<(Holder, Q)>,
+        mut serve: impl FnMut(&mut Self, &mut Q) -> bool,
+    ) -> VecDeque<(Holder, Q)> {
+        self.take_turns_at(0, queues, &mut serve)
+    }
+
+    /// Serves queues whose holders have their first `depth` ancestors in common.
+    fn take_turns_at<Q>(
+        &mut self,
+        depth: u32,
+        queues: VecDeque<(Holder, Q)>,
+        serve: &mut impl FnMut(&mut Self, &mut Q) -> bool,
+    ) -> VecDeque<(Holder, Q)> {
+        if queues.iter().all(|(holder, _)| *holder == queues[0].0) {
+            return self.round_robin(depth, queues, |cx, (_, queue)| serve(cx, queue));
+        }
+
+        let mut subtrees: BTreeMap<Holder, VecDeque<(Holder, Q)>> = BTreeMap::new();
+        for (holder, queue) in queues {
+            let subtree = holder.and_then(|tenant| self.state.index.quotas.ancestor_at(tenant, depth));
+            subtrees.entry(subtree).or_default().push_back((holder, queue));
+        }
+
+        let subtrees: VecDeque<VecDeque<(Holder, Q)>> = subtrees.into_values().collect();
+        let unfinished = self.round_robin(depth, subtrees, |cx, subtree| {
+            *subtree = cx.take_turns_at(depth + 1, mem::take(subtree), &mut *serve);
+            !subtree.is_empty()
+        });
+        unfinished.into_iter().flatten().collect()
+    }
+
+    /// Gives each queue an equal share of the remaining budget. Each `depth` chooses its first queue independently.
+    fn round_robin<Q>(
+        &mut self,
+        depth: u32,
         mut queues: VecDeque<Q>,
         mut serve: impl FnMut(&mut Self, &mut Q) -> bool,
     ) -> VecDeque<Q> {
         if queues.len() > 1 {
             // One unit of work can use up the whole budget, so no queue may always go first.
-            let first = hash::checksum(&self.entry.index).below(queues.len() as u64);
+            let first = hash::checksum(&self.entry.index.rotate_right(depth)).below(queues.len() as u64);
             queues.rotate_left(usize::try_from(first).expect("the remainder is less than a length"));
         }
         let limit = self.budget.limit;

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use berth_types::id::{ResourceHandle, TenantHandle};
-use berth_types::model::Claim;
+use berth_types::model::{Claim, Tenant};
 use berth_types::resources::Resources;
 use imbl::{OrdMap, OrdSet};
 
@@ -15,7 +15,7 @@ use crate::Tables;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct QuotaTree {
     accounts: Slab<Arc<Account>>,
-    /// `(parent, child)` pairs.
+    /// `(parent, child)` pairs, without deleted children.
     children: OrdSet<(TenantHandle, TenantHandle)>,
     /// Total usage of all tenants.
     used: Resources,
@@ -83,7 +83,7 @@ impl Balance {
 
 impl Account {
     /// Returns the idle capacity in this subtree that is not lent to outside tenants.
-    fn withheld(&self) -> Resources {
+    pub(crate) fn withheld(&self) -> Resources {
         let mut withheld = self.unlent.clone();
         for (resource, unlendable) in self.unlendable.iter() {
             let idle = unlendable.saturating_sub(self.tree.used.get(resource));
@@ -99,14 +99,15 @@ impl QuotaTree {
         let mut quotas = QuotaTree::default();
         for (handle, tenant) in tables.tenants().iter() {
             quotas.add_tenant(*handle, tenant.parent);
+            if tenant.is_deleted() {
+                quotas.delete_tenant(*handle);
+            }
         }
         let mut children_first: Vec<_> = tables.tenants().iter().collect();
         children_first.sort_by_cached_key(|(handle, _)| Reverse(quotas.path(**handle).count()));
         for (handle, tenant) in children_first {
             let account = quotas.account_mut(*handle);
-            account.has_limits = !tenant.limit.is_empty()
-                || !tenant.policy.borrowing_limit.is_empty()
-                || tenant.policy.running_max.is_some();
+            account.has_limits = has_limits(tenant);
             let known = |(name, amount): (&String, &u64)| Some((*resources.get(name)?, *amount));
             account.own.guarantee = tenant.policy.guarantee.iter().filter_map(known).collect();
             account.own.guarantee.saturating_sub(&account.tree.guarantee);
@@ -134,6 +135,23 @@ impl QuotaTree {
     pub(crate) fn add_tenant(&mut self, tenant: TenantHandle, parent: Option<TenantHandle>) {
         self.accounts.insert(tenant.into(), Arc::new(Account { parent, ..Account::default() }));
         self.children.extend(parent.map(|parent| (parent, tenant)));
+    }
+
+    /// Follows a change of a tenant's limits, or links a tenant that holds nothing yet to its parent.
+    pub(crate) fn update_tenant(&mut self, handle: TenantHandle, tenant: &Tenant) {
+        let account = self.account_mut(handle);
+        account.parent = tenant.parent;
+        account.has_limits = has_limits(tenant);
+        self.children.extend(tenant.parent.map(|parent| (parent, handle)));
+    }
+
+    /// Follows the deletion of a tenant that has no guarantee. What it holds still counts toward its ancestors.
+    pub(crate) fn delete_tenant(&mut self, tenant: TenantHandle) {
+        let account = self.account_mut(tenant);
+        account.has_limits = false;
+        if let Some(parent) = account.parent {
+            self.children.remove(&(parent, tenant));
+        }
     }
 
     /// Charges `tasks` attempts to a tenant.
@@ -204,6 +222,12 @@ impl QuotaTree {
     pub fn path(&self, tenant: TenantHandle) -> impl Iterator<Item = (TenantHandle, &Account)> {
         let entry = |tenant| (tenant, self.account(tenant));
         std::iter::successors(Some(entry(tenant)), move |(_, account)| account.parent.map(entry))
+    }
+
+    /// Returns the tenant on the path to `tenant` that has `depth` ancestors, if the path is that long.
+    pub(crate) fn ancestor_at(&self, tenant: TenantHandle, depth: u32) -> Option<TenantHandle> {
+        let steps = self.path(tenant).count().checked_sub(depth as usize + 1)?;
+        self.path(tenant).nth(steps).map(|(ancestor, _)| ancestor)
     }
 
     /// Returns the top-level tenant that a tenant belongs to, which may be the tenant itself.
@@ -282,4 +306,10 @@ impl QuotaTree {
         self.unlent.saturating_sub(&before);
         self.unlent.add(&after);
     }
+}
+
+fn has_limits(tenant: &Tenant) -> bool {
+    !tenant.limit.is_empty()
+        || !tenant.policy.borrowing_limit.is_empty()
+        || tenant.policy.running_max.is_some()
 }

@@ -1,6 +1,6 @@
 //! The cache of replies by idempotency key.
 
-use berth_types::id::RequestId;
+use berth_types::id::{RequestId, TenantHandle};
 use berth_types::model::{RequestRecord, Timer};
 use berth_types::time::Millis;
 
@@ -33,4 +33,12 @@ pub(crate) fn delete_cached_reply(cx: &mut Change<'_>, key: RequestId) {
     if let Some(record) = tables::requests::remove(cx.state, &key) {
         cx.disarm(record.at + REPLY_RETENTION, Timer::ExpireRequest(key));
     }
+}
+
+/// Removes one of a deleted tenant's cached replies. Returns false if it has none.
+pub(crate) fn erase_cached_reply(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
+    let Some((_, key)) = cx.state.index.ledger.replies.first_of(tenant) else { return false };
+
+    delete_cached_reply(cx, key);
+    true
 }

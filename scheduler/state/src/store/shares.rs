@@ -30,6 +30,7 @@ const STATE_MEMORY_MIN: u64 = 1 << 20;
 pub(crate) const NODE_CAPACITY_MIN: u64 = 4 << 20;
 /// The volume capacity is fixed, because each node receives the names of all its volumes in one message.
 pub(crate) const VOLUMES_MAX: u64 = 50_000;
+pub(crate) const TENANTS_MAX: u64 = 100_000;
 
 /// A part of the state that a tenant holds until it deletes something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,10 +46,12 @@ pub enum SharedResource {
     Blobs,
     /// The names that services and unfinished runs with services reserve. Nodes hold them in routes and hosts files.
     Names,
+    /// The descendants that are named after the tenant, including deleted ones whose names are reserved.
+    Tenants,
 }
 
 impl SharedResource {
-    pub const ALL: [SharedResource; 7] = [
+    pub const ALL: [SharedResource; 8] = [
         SharedResource::Memory,
         SharedResource::Classes,
         SharedResource::Secrets,
@@ -56,6 +59,7 @@ impl SharedResource {
         SharedResource::Volumes,
         SharedResource::Blobs,
         SharedResource::Names,
+        SharedResource::Tenants,
     ];
 
     /// Returns the name used in messages and in `berth tenant show`.
@@ -68,6 +72,7 @@ impl SharedResource {
             SharedResource::Volumes => "volumes",
             SharedResource::Blobs => "blob space",
             SharedResource::Names => "service names",
+            SharedResource::Tenants => "tenants",
         }
     }
 
@@ -134,6 +139,7 @@ fn capacity_of(state: &State, resource: SharedResource) -> u64 {
         SharedResource::Volumes => VOLUMES_MAX,
         SharedResource::Blobs => state.blob_space(),
         SharedResource::Names => memory / (4 << 10),
+        SharedResource::Tenants => TENANTS_MAX,
     }
 }
 
@@ -166,6 +172,7 @@ fn tally_of(state: &State, resource: SharedResource) -> &Tally {
         SharedResource::Tokens => &ledger.tokens,
         SharedResource::Volumes => &ledger.volumes,
         SharedResource::Names => &ledger.service_names,
+        SharedResource::Tenants => &ledger.descendants,
     }
 }
 

@@ -4,7 +4,6 @@ use berth_types::id::{RequestId, TenantHandle};
 use berth_types::model::{RequestRecord, Timer, WorkItem};
 use berth_types::time::Timestamp;
 
-use super::derived::Counter;
 use super::schema::tables;
 use super::table::ColdTable;
 
@@ -18,8 +17,7 @@ tables! {
     },
     /// Each tenant's work queue.
     126: work_items: ColdTable<(TenantHandle, WorkItem), ()> {
-        /// The total weight of the work items that create records, for each tenant that has any.
-        index pub(crate) queued_requests: Counter<TenantHandle> =
+        charge queued_requests =
             |(tenant, item), ()| item.creates_records().then(|| (*tenant, weight_of(item)));
     },
 }

@@ -5,7 +5,7 @@ use berth_types::model::{PostponedWork, Timer, WorkItem};
 use berth_types::time::{Millis, Timestamp};
 
 use super::change::Change;
-use super::tables;
+use super::{CHILD_FACTOR, tables};
 use crate::{State, hooks};
 
 /// The interval at which postponed work is retried.
@@ -29,7 +29,14 @@ impl Change<'_> {
 
 /// Returns true if a tenant's queue accepts no more items that create records.
 pub(crate) fn is_queue_full(cx: &Change<'_>, tenant: TenantHandle) -> bool {
-    cx.state.index.queued_requests().get(tenant) >= cx.state.limits.queued_requests as u64
+    let index = &cx.state.index;
+    let tree_limit = cx.state.limits.queued_requests as u64;
+    let child_limit = tree_limit - tree_limit / (CHILD_FACTOR + 1);
+
+    index.quotas.path(tenant).any(|(ancestor, account)| {
+        let limit = if account.parent.is_some() { child_limit } else { tree_limit };
+        index.ledger.queued_requests.held(ancestor) >= limit
+    })
 }
 
 pub(crate) fn dequeue_work(cx: &mut Change<'_>, tenant: TenantHandle, item: &WorkItem) {

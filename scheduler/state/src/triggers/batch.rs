@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use berth_types::command::BatchAction;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::id::{JobHandle, RunHandle};
+use berth_types::id::{JobHandle, RunHandle, TenantHandle};
 use berth_types::model::{Batch, BatchState, BatchWork, CancelCause, PostponedWork, WorkItem};
 
 use super::backfill::{advance_backfill, requeue_failed_dates};
@@ -36,11 +36,13 @@ pub(crate) fn add_batch(
         BatchWork::Backfill(_) => BACKFILLS_MAX,
         BatchWork::Repair(_) => REPAIRS_MAX,
     };
-    let counts = |batch: &Batch| {
-        batch.ended.is_none() && batch.tenant == tenant && batch.work.as_str() == work.as_str()
-    };
-    if cx.state.tables.batches().iter().filter(|(_, batch)| counts(batch)).count() >= limit {
-        let what = format!("unfinished {}s per tenant (see `berth batch list`)", work.as_str());
+    let batches = cx.state.tables.batches().iter().map(|(_, batch)| batch);
+    let owners: Vec<&str> = batches
+        .filter(|batch| batch.ended.is_none() && batch.work.as_str() == work.as_str())
+        .map(|batch| cx.state.tenant(batch.tenant).name.as_str())
+        .collect();
+    if !berth_shares::has_room(&cx.state.tenant(tenant).name, owners.into_iter(), limit) {
+        let what = format!("unfinished {}s per tenant and its group (see `berth batch list`)", work.as_str());
         return Err(Rejection::Full { what, limit: limit as u64 });
     }
     evict_old_batches(cx);
@@ -81,13 +83,28 @@ pub(crate) fn control_batch(cx: &mut Change<'_>, id: u64, action: BatchAction) -
             wake_runs_of_batch(cx, id);
             cx.enqueue_work(WorkItem::Batch(id));
         }
-        (_, BatchAction::Cancel) => {
-            set_batch_state(cx, id, BatchState::Cancelled);
-            cancel_runs_of_batch(cx, id);
-            hooks::abandon_rebuilds(cx, id);
-        }
+        (_, BatchAction::Cancel) => cancel_batch(cx, id),
     }
     Ok(Reply::Done)
+}
+
+fn cancel_batch(cx: &mut Change<'_>, id: u64) {
+    set_batch_state(cx, id, BatchState::Cancelled);
+    cancel_runs_of_batch(cx, id);
+    hooks::abandon_rebuilds(cx, id);
+}
+
+/// Cancels and removes one of a deleted tenant's batches. Returns false if it has none.
+pub(crate) fn erase_batch(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
+    let first = cx.state.index.batches_by_tenant().range((tenant, 0)..=(tenant, u64::MAX)).next().copied();
+    let Some((_, id)) = first else { return false };
+
+    if cx.state.tables.batches().get(&id).is_some_and(|batch| batch.ended.is_none()) {
+        cancel_batch(cx, id);
+    }
+    tables::batches::remove(cx.state, &id);
+    hooks::delete_rebuilds(cx, id);
+    true
 }
 
 /// Requests a batch's next run if it may, and updates the batch's state.

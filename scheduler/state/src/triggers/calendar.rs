@@ -12,6 +12,7 @@ use berth_types::name::NameKind;
 use berth_types::time::business::BusinessCalendar;
 
 use super::tables;
+use crate::cluster::keys_of;
 use crate::store::{Change, Memory, SharedResource};
 use crate::{State, runs, store};
 
@@ -108,4 +109,13 @@ impl State {
 fn next_calendar_user(state: &State, tenant: TenantHandle, name: &str, from: JobHandle) -> Option<JobHandle> {
     let key = |job| (tenant, name.to_owned(), job);
     state.index.calendar_users().range(key(from)..=key(JobHandle(u64::MAX))).next().map(|(.., job)| *job)
+}
+
+/// Removes one of a deleted tenant's calendars. Returns false if it has none.
+pub(crate) fn erase_calendar(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
+    let first = cx.state.tables.calendars().range(keys_of(tenant)).next().map(|(key, _)| key.clone());
+    let Some(key) = first else { return false };
+
+    tables::calendars::remove(cx.state, &key);
+    true
 }

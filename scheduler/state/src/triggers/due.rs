@@ -40,19 +40,19 @@ const SCANNED_MAX: usize = 16 * TRANSITIONS_MAX;
 
 /// Decides whether to run or skip each scheduled time that is due at `now`. Makes at most `max` decisions,
 /// and no more than fit in one command; the remaining times stay due. Also computes the first scheduled time
-/// of each new schedule. Tenants get equal shares of the decisions and of the calendar evaluations.
+/// of each new schedule. Top-level tenants get equal shares of the decisions and of the calendar evaluations.
 pub fn fires(state: &State, calendar: &mut dyn Calendar, now: Timestamp, max: usize) -> Vec<Fire> {
-    let tenants = shortest_first(jobs_due(state, now), |job| state.owner_of_job(job));
-    let evaluations = (EVALUATIONS_MAX / tenants.len().max(1)).max(TENANT_EVALUATIONS_MIN);
+    let turns = shortest_first(state, jobs_due(state, now), |job| state.owner_of_job(job));
     let mut fires = Vec::new();
     let mut left = max.min(TRANSITIONS_MAX);
     let mut evaluated = 0;
-    for (served, jobs) in tenants.iter().enumerate() {
+    for turn in turns {
         if left == 0 || evaluated >= OVERDRAFTS_MAX * EVALUATIONS_MAX {
             break;
         }
+        let evaluations = (EVALUATIONS_MAX / turn.parts).max(TENANT_EVALUATIONS_MIN);
         let mut evaluator = Evaluator::new(calendar, now, evaluations);
-        let own = fires_of(state, &mut evaluator, jobs, now, left.div_ceil(tenants.len() - served));
+        let own = fires_of(state, &mut evaluator, &turn.items, now, left.div_ceil(turn.parts_left));
         left = left.saturating_sub(own.iter().map(|fire| fire.decisions.len().max(1)).sum());
         evaluated += evaluator.spent().min(EVALUATIONS_MAX);
         fires.extend(own);
@@ -91,19 +91,40 @@ fn fires_of(
     fires
 }
 
-/// Groups items by tenant. The tenants with the fewest items come first, so that the others can use what they leave
-/// of their shares.
+/// One tenant's items, and its share of a command.
+struct Turn<T> {
+    items: Vec<T>,
+    /// The tenant gets one in this many parts of the whole.
+    parts: usize,
+    /// The same for what the earlier turns have left.
+    parts_left: usize,
+}
+
+/// Groups items by tenant. Top-level tenants get equal shares, which their descendants divide. Small trees and tenants
+/// come first, so that the others can use what they leave of their shares.
 fn shortest_first<T: Copy>(
+    state: &State,
     items: impl Iterator<Item = T>,
     owner_of: impl Fn(T) -> Option<TenantHandle>,
-) -> Vec<Vec<T>> {
-    let mut groups: BTreeMap<TenantHandle, Vec<T>> = BTreeMap::new();
+) -> Vec<Turn<T>> {
+    let mut trees: BTreeMap<TenantHandle, BTreeMap<TenantHandle, Vec<T>>> = BTreeMap::new();
     for (tenant, item) in items.take(SCANNED_MAX).filter_map(|item| Some((owner_of(item)?, item))) {
-        groups.entry(tenant).or_default().push(item);
+        trees.entry(state.index.quotas.top(tenant)).or_default().entry(tenant).or_default().push(item);
     }
-    let mut groups: Vec<Vec<T>> = groups.into_values().collect();
-    groups.sort_by_key(Vec::len);
-    groups
+    let mut trees: Vec<Vec<Vec<T>>> = trees.into_values().map(|tree| tree.into_values().collect()).collect();
+    trees.sort_by_cached_key(|tree| (tree.len(), tree.iter().map(Vec::len).sum::<usize>()));
+
+    let tree_count = trees.len();
+    let mut turns = Vec::new();
+    for (trees_served, mut tree) in trees.into_iter().enumerate() {
+        tree.sort_by_key(Vec::len);
+        let members = tree.len();
+        for (served, items) in tree.into_iter().enumerate() {
+            let parts_left = (tree_count - trees_served) * members - served;
+            turns.push(Turn { items, parts: tree_count * members, parts_left });
+        }
+    }
+    turns
 }
 
 /// Returns the due timers other than schedule timers, by tenant and oldest first. Those that belong to the cluster
@@ -148,7 +169,9 @@ fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
             owner_of_step(tables.tasks().get(tables.attempts().get(attempt)?.task)?.step)
         }
         Timer::ExpireRun(id) => state.owner_of_job(tables.summaries().get(&id)?.job),
-        Timer::RetryInstances(tenant) => Some(tenant),
+        Timer::RetryInstances(tenant) | Timer::StopTenant { tenant, .. } | Timer::EraseTenant(tenant) => {
+            Some(tenant)
+        }
         Timer::Postponed(PostponedWork::Batch(id)) => Some(tables.batches().get(&id)?.tenant),
         Timer::Postponed(PostponedWork::StartQueued(dataset)) => Some(state.dataset(dataset).tenant),
         Timer::Evacuate(_)

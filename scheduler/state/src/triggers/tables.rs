@@ -19,7 +19,9 @@ tables! {
             (key != ParamsKey::DEFAULTS).then(|| (state.job(job).tenant, join.memory()));
     },
     /// Backfills and repairs, by ID.
-    40: batches: ColdTable<u64, Batch>,
+    40: batches: ColdTable<u64, Batch> {
+        index pub(crate) batches_by_tenant: OrdSet<(TenantHandle, u64)> = |&id, batch| Some((batch.tenant, id));
+    },
     130: event_queues: ColdTable<(TenantHandle, JobHandle), EventQueue>,
     131: trigger_events: ColdTable<(JobHandle, u64), TriggerEvent> {
         /// The job, name and ID of each event, to detect duplicates. File events have no name and are left to

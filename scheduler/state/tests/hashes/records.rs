@@ -6,7 +6,7 @@ use berth_state::testing::Fixture;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{
     AttemptHandle, ClassHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, RequestId, ResourceHandle,
-    RunHandle, RunId, SpecHandle, StepHandle, TaskHandle, TenantHandle,
+    RunHandle, RunId, SpecHandle, StepHandle, TaskHandle, TenantHandle, TenantId,
 };
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{
@@ -208,6 +208,7 @@ fn add_replies(hashes: &mut Hashes) {
         Rejection::UnknownBatch(7),
         Rejection::UnknownVolume { tenant: "acme".into(), volume: "data".into() },
         Rejection::InUse("what".into()),
+        Rejection::Denied("what".into()),
         Rejection::UnknownToken("ann".into()),
         Rejection::UnknownSecret("db".into()),
     ];
@@ -463,7 +464,8 @@ fn outputs() -> Outputs {
 pub(crate) fn a_tenant() -> Tenant {
     Tenant {
         policy: Default::default(),
-        deleted: false,
+        deletion: None,
+        id: TenantId(6),
         name: "acme".into(),
         parent: Some(TenantHandle(1)),
         weight: 2,

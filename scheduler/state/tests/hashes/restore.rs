@@ -1,7 +1,7 @@
 //! Hash examples for the records and commands used after a restore.
 
 use berth_types::command::{AttemptUpdate, Command, RecoveredAttempt, RecoveredAttempts};
-use berth_types::id::{AttemptHandle, NodeEpoch, NodeHandle, RequestId, RunId};
+use berth_types::id::{AttemptHandle, NodeEpoch, NodeHandle, RequestId, RunId, TenantId};
 use berth_types::model::{
     Labels, Promotion, RecoveryState, ReplayedRun, Restore, RestorePhase, RootCause, RunCause, RunOrigin,
     SkippedEntry,
@@ -49,6 +49,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         attempt: AttemptHandle(8),
         labels: Labels {
             tenant: "t".into(),
+            tenant_id: TenantId(9),
             job: "j".into(),
             run: RunId(9),
             task: "a".into(),

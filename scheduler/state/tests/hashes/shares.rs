@@ -1,11 +1,11 @@
 //! Hash examples for the tenant tree, reservations and preemptions.
 
-use berth_types::command::{Command, Reserve, TenantInTree};
-use berth_types::id::{AttemptHandle, NodeHandle, ResourceHandle, RunId, StepHandle, TenantHandle};
+use berth_types::command::{Command, DeleteScope, Reserve, TenantInTree};
+use berth_types::id::{AttemptHandle, NodeHandle, ResourceHandle, RunId, StepHandle, TenantHandle, TenantId};
 use berth_types::job_spec::{PlacementOptions, Spread};
 use berth_types::model::{
-    PostponedWork, Preemption, PreemptionCause, RecentUsage, Reservation, ReservationKind, Tenant, TenantDay,
-    TenantPolicy, Timer,
+    DataHost, Deletion, PostponedWork, Preemption, PreemptionCause, RecentUsage, Reservation,
+    ReservationKind, Tenant, TenantDay, TenantPolicy, Timer,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -23,10 +23,17 @@ pub(crate) fn add(hashes: &mut Hashes) {
         weight_thousandths: 7,
         memory_overcommit: true,
     };
-    hashes.add("tenant terms", &Tenant { policy: terms.clone(), deleted: true, ..Tenant::new("a".into()) });
+    let deletion = Some(Deletion { at: Timestamp(1), number: Some(2), name_released: true });
+    hashes.add(
+        "tenant terms",
+        &Tenant { policy: terms.clone(), deletion, ..Tenant::new(TenantId(3), "a".into()) },
+    );
     let tenants = vec![TenantInTree { parent: "p".into(), policy: terms, ..TenantInTree::new("a") }];
     hashes.add("apply-tenants", &Command::replace_tenants(tenants, true));
-    hashes.add("delete-tenant", &Command::DeleteTenant { name: "a".into() });
+    hashes.add("delete-tenant", &Command::delete_tenant("a", DeleteScope::Subtree));
+    hashes.add("release-tenant-name", &Command::ReleaseTenantName { name: "a".into() });
+    let host = DataHost::Node(NodeHandle(1));
+    hashes.add("confirm-erasures", &Command::ConfirmErasures { host, through: 2 });
 
     let reserve = |kind| Reserve {
         step: StepHandle(1),
@@ -52,18 +59,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         },
     );
 
-    let sum = |amount| [(ResourceHandle(1), amount)].into();
-    hashes.add(
-        "tenant day",
-        &TenantDay {
-            used: sum(1),
-            borrowed: sum(2),
-            owed_s: 3,
-            longest_owed_s: 4,
-            last_owed: (5, 6),
-            preempted: 7,
-        },
-    );
+    hashes.add("tenant day", &TenantDay { owed_s: 3, longest_owed_s: 4, last_owed: (5, 6), preempted: 7 });
     let spread = Some(Spread { over: "dc".into(), shares: [("a".into(), 2)].into() });
     hashes.add(
         "placing",

@@ -194,6 +194,10 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Semaphores/List", None),
         ("berth.v1.Semaphores/Delete", Some(ErrorCode::UnknownSemaphore)),
         ("berth.v1.Tenants/Delete", Some(UnknownTenant)),
+        ("berth.v1.Tenants/Erase", Some(UnknownTenant)),
+        ("berth.v1.Tenants/GetErasure", Some(UnknownTenant)),
+        ("berth.v1.Tenants/ListErasures", None),
+        ("berth.v1.Tenants/ReleaseName", Some(UnknownTenant)),
         ("berth.v1.Tenants/Usage", None),
         ("berth.v1.Placement/Why", Some(Invalid)),
         ("berth.v1.Placement/Plan", Some(Invalid)),
@@ -340,7 +344,11 @@ async fn every_method_enforces_its_role() {
             let result = cluster.call(TestCaller { role, scope: None }, method).await;
             // The handlers of signed webhooks and sign-ins authenticate their callers, so these methods have
             // no entry in `actions` and ignore roles.
-            if actions.get(method).is_some_and(|action| !allowed.contains(action)) {
+            let lacks_role = actions.get(method).is_some_and(|action| !allowed.contains(action));
+            // An admin without a tenant has no descendants to manage.
+            let changes_tenants =
+                matches!(method.strip_prefix("berth.v1.Tenants/"), Some("Apply" | "Delete" | "Erase"));
+            if lacks_role || (role == "admin" && changes_tenants) {
                 assert_eq!(failure(result), denied(), "{method} for a {role}");
                 continue;
             }

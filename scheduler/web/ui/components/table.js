@@ -7,7 +7,7 @@ import { html, useLayoutEffect, useRef, useState } from "../ui.js";
 import { Empty, ErrorMessage, Loaded } from "./basics.js";
 import { useSelection } from "./selection.js";
 
-const ROW_PX = 42;
+export const ROW_PX = 42;
 export const DENSE_ROW_PX = 32;
 /** Number of rows rendered above and below the viewport. */
 const OVERSCAN_ROWS = 15;

@@ -26,7 +26,8 @@ _MODULES = {
     "_client": "AsyncClient",
     "_sync": "Client",
     "_logs": "LogLine",
-    "_views": "Applied Calendar JobInfo Node Run SecretInfo Service Task Tenant TokenInfo Usage",
+    "_views": "Applied Calendar Erasure ErasurePreview JobInfo Node Run SecretInfo Service Task Tenant "
+    "TokenInfo Usage",
 }
 _CLIENT_MODULES = ("_client", "_sync", "_logs", "_views")
 _MODULE_OF = {name: module for module, names in _MODULES.items() for name in names.split()}

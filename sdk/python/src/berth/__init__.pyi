@@ -43,6 +43,8 @@ from ._task import secret as secret
 from ._values.tagged import register_type as register_type
 from ._views import Applied as Applied
 from ._views import Calendar as Calendar
+from ._views import Erasure as Erasure
+from ._views import ErasurePreview as ErasurePreview
 from ._views import JobInfo as JobInfo
 from ._views import Node as Node
 from ._views import Run as Run

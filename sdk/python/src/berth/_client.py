@@ -29,7 +29,21 @@ from ._method import Reply, Request, StreamingMethod, UnaryMethod
 from ._pool import Pool
 from ._rejections import errors_among
 from ._spec import Job, Spec, as_text, resolved_text
-from ._views import Applied, Calendar, JobInfo, Node, Run, SecretInfo, Service, Task, Tenant, TokenInfo, Usage
+from ._views import (
+    Applied,
+    Calendar,
+    Erasure,
+    ErasurePreview,
+    JobInfo,
+    Node,
+    Run,
+    SecretInfo,
+    Service,
+    Task,
+    Tenant,
+    TokenInfo,
+    Usage,
+)
 from ._wire import Amounts, as_list, encode_amounts, enum_name, require_timedelta, secret_text, spell
 from .v1 import (
     calendars_pb2,
@@ -48,7 +62,7 @@ from .v1.errors_pb2 import SEVERITY_ERROR
 from .v1.job_spec_pb2 import JobSpec
 from .v1.types_pb2 import SKIP_REASON_ALREADY_SUCCEEDED, Role
 
-_SERVICE_POLL_INTERVAL_S = 0.3
+_POLL_INTERVAL_S = 0.3
 
 
 class AsyncClient:
@@ -431,7 +445,7 @@ class AsyncClient:
         async with asyncio.timeout(timeout):
             service = await self._get_service(pool, name, version)
             while service.view.outcome == services_pb2.SERVICE_OUTCOME_PENDING:
-                await asyncio.sleep(_SERVICE_POLL_INTERVAL_S)
+                await asyncio.sleep(_POLL_INTERVAL_S)
                 service = await self._get_service(pool, name, version)
 
         if service.view.outcome == services_pb2.SERVICE_OUTCOME_SUPERSEDED:
@@ -555,16 +569,76 @@ class AsyncClient:
                 yield Tenant.from_view(view)
 
     async def delete_tenant(self, name: str, *, idempotency_key: str | None = None) -> None:
-        """Deletes a tenant that has no children, jobs, volumes, secrets or tokens."""
+        """Deletes a tenant that has no children, jobs, volumes, secrets or tokens, and erases its history."""
         request = tenants_pb2.DeleteTenantRequest(name=name)
         with _writing(idempotency_key):
             await self._write(stubs.Tenants.Delete, request, idempotency_key)
 
-    async def usage(self, tenant: str | None = None, *, days: int = 7) -> AsyncGenerator[Usage, None]:
-        """Yields the usage of a tenant, or of all visible ones, over up to 35 UTC days including today."""
-        request = tenants_pb2.TenantUsageRequest(tenant=tenant, days=days)
+    async def preview_erasure(self, name: str, *, subtree: bool = False) -> ErasurePreview:
+        """Returns what `erase_tenant` would delete, and changes nothing."""
+        request = tenants_pb2.EraseTenantRequest(name=name, subtree=subtree, dry_run=True)
+        reply = await self._pool.call(stubs.Tenants.Erase, request)
+        return ErasurePreview(reply.id, list(reply.tenants), reply.contents)
+
+    async def erase_tenant(
+        self, name: str, *, subtree: bool = False, id: str | None = None, idempotency_key: str | None = None
+    ) -> None:
+        """Starts to stop a tenant's work and delete its data. This cannot be undone. See `wait_for_erasure`.
+
+        A tenant with children requires `subtree`, which erases them too. With `id`, the request fails if the
+        name has passed to another tenant.
+        """
+        request = tenants_pb2.EraseTenantRequest(name=name, subtree=subtree, id=id)
+        with _writing(idempotency_key):
+            await self._write(stubs.Tenants.Erase, request, idempotency_key)
+
+    async def erasure(self, name: str) -> Erasure:
+        """Returns the progress of erasing the last deleted tenant with this name."""
+        return await _get_erasure(self._pool, name)
+
+    async def erasures(self) -> AsyncGenerator[Erasure, None]:
+        """Yields the erasures of all deleted tenants that the caller can see, including complete ones."""
+        request = tenants_pb2.ListErasuresRequest()
+        async for page in self._pool.pages(stubs.Tenants.ListErasures, request):
+            for view in page.erasures:
+                yield Erasure.from_view(view)
+
+    async def wait_for_erasure(self, name: str, *, timeout: float | None = None) -> Erasure:
+        """Waits until every server and node has erased a tenant, including those that are down.
+
+        Raises `TimeoutError` after `timeout` seconds, without stopping the erasure.
+        """
+        pool = self._pool.reconnecting()
+        async with asyncio.timeout(timeout):
+            erasure = await _get_erasure(pool, name)
+            while not erasure.complete:
+                await asyncio.sleep(_POLL_INTERVAL_S)
+                erasure = await _get_erasure(pool, name)
+        return erasure
+
+    async def release_tenant_name(self, name: str, *, idempotency_key: str | None = None) -> None:
+        """Allows a new tenant to take a deleted tenant's name. Only an operator may do this.
+
+        Warns that the new tenant gets whatever node policies, host paths and external stores grant by name.
+        """
+        request = tenants_pb2.ReleaseTenantNameRequest(name=name)
+        with _writing(idempotency_key):
+            reply = await self._write(stubs.Tenants.ReleaseName, request, idempotency_key)
+        warnings.warn_explicit(reply.warning, UserWarning, name, 0)
+
+    async def usage(
+        self, tenant: str | None = None, *, first_day: date | None = None, last_day: date | None = None
+    ) -> AsyncGenerator[Usage, None]:
+        """Yields the daily usage of a tenant and its descendants, or of all visible tenants, even if deleted.
+
+        Days are in UTC and inclusive, and default to the last seven. A day without usage has no row.
+        Raises `Invalid` if the range begins before the last 100 days.
+        """
+        request = tenants_pb2.TenantUsageRequest(
+            tenant=tenant, first_day=str(first_day or ""), last_day=str(last_day or "")
+        )
         async for page in self._pool.pages(stubs.Tenants.Usage, request):
-            for view in page.tenants:
+            for view in page.rows:
                 yield Usage.from_view(view)
 
     async def create_token(self, name: str, role: str, *, lifetime: timedelta | None = None) -> str:
@@ -829,6 +903,11 @@ def _writing(key: str | None = None) -> Iterator[None]:
         # An earlier call may have sent the same key, so only a leader can say that it had no effect.
         message = f"the request may have been applied earlier; retry with idempotency_key={key!r}\n{error}"
         raise OutcomeUnknown(message, key) from error
+
+
+async def _get_erasure(pool: Pool, name: str) -> Erasure:
+    reply = await pool.call(stubs.Tenants.GetErasure, tenants_pb2.GetErasureRequest(name=name))
+    return Erasure.from_view(reply.erasure)
 
 
 def _present_paths(spec: tenants_pb2.TenantSpec) -> Iterator[str]:

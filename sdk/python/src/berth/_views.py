@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
+from decimal import Decimal
 from typing import Literal, Self
 
 from ._wire import decode_amounts, spell
@@ -10,7 +11,7 @@ from .v1.jobs_pb2 import JobView
 from .v1.nodes_pb2 import NodeState, NodeView
 from .v1.secrets_pb2 import SecretView
 from .v1.services_pb2 import ServiceInstanceView, ServiceStatus, ServiceView
-from .v1.tenants_pb2 import TenantUsage, TenantView
+from .v1.tenants_pb2 import ERASURE_STATE_COMPLETE, ErasureView, TenantContents, TenantUsage, TenantView
 from .v1.tokens_pb2 import TokenView
 from .v1.types_pb2 import EndReason, Role, SkipReason
 
@@ -158,10 +159,45 @@ class JobInfo:
 
 
 @dataclass(frozen=True)
+class ErasurePreview:
+    """The tenants that an erasure would delete, and the sum of their contents. `id` is that of the first."""
+
+    id: str
+    tenants: list[str]
+    contents: TenantContents
+
+
+@dataclass(frozen=True)
+class Erasure:
+    """The erasure of a deleted tenant. The pending hosts have yet to delete its files."""
+
+    name: str
+    id: str
+    complete: bool
+    pending_nodes: list[str]
+    pending_servers: list[int]
+    name_reserved: bool
+    view: ErasureView = field(repr=False, compare=False)
+
+    @classmethod
+    def from_view(cls, view: ErasureView) -> Self:
+        return cls(
+            name=view.name,
+            id=view.id,
+            complete=view.state == ERASURE_STATE_COMPLETE,
+            pending_nodes=list(view.pending_nodes),
+            pending_servers=list(view.pending_servers),
+            name_reserved=view.name_reserved,
+            view=view,
+        )
+
+
+@dataclass(frozen=True)
 class Tenant:
     """A tenant. Amounts are in cores, bytes or whole units. `view` is the full API message."""
 
     name: str
+    id: str
     parent: str | None
     weight: float
     guarantee: dict[str, float]
@@ -173,6 +209,7 @@ class Tenant:
     def from_view(cls, view: TenantView) -> Self:
         return cls(
             name=view.name,
+            id=view.id,
             parent=view.parent or None,
             weight=view.weight,
             guarantee=decode_amounts(view.policy.guarantee),
@@ -184,20 +221,30 @@ class Tenant:
 
 @dataclass(frozen=True)
 class Usage:
-    """What a tenant and its descendants have used, in core-hours, byte-hours or unit-hours."""
+    """What a tenant's own jobs were allocated on one UTC day.
+
+    `allocated_seconds` has cpu in core-seconds, memory in byte-seconds, and others in unit-seconds. It omits
+    resources that were not used.
+    """
 
     tenant: str
-    used_hours: dict[str, float]
-    borrowed_hours: dict[str, float]
+    tenant_id: str
+    parent: str | None
+    deleted: bool
+    day: date
+    allocated_seconds: dict[str, Decimal]
     preempted: int
     view: TenantUsage = field(repr=False, compare=False)
 
     @classmethod
     def from_view(cls, view: TenantUsage) -> Self:
         return cls(
-            tenant=view.name,
-            used_hours=decode_amounts(view.used_hours),
-            borrowed_hours=decode_amounts(view.borrowed_hours),
+            tenant=view.tenant,
+            tenant_id=view.tenant_id,
+            parent=view.parent or None,
+            deleted=view.deleted,
+            day=date.fromisoformat(view.day),
+            allocated_seconds={name: Decimal(amount) for name, amount in view.allocated_seconds.items()},
             preempted=view.preempted,
             view=view,
         )

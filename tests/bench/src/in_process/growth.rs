@@ -139,13 +139,13 @@ fn one_task(name: &str) -> JobSpec {
 }
 
 /// A state machine and a planner, with nodes that report at once.
-struct Cluster {
-    driver: Driver,
+pub(super) struct Cluster {
+    pub(super) driver: Driver,
     planner: Planner,
 }
 
 impl Cluster {
-    fn new() -> Cluster {
+    pub(super) fn new() -> Cluster {
         let driver = Driver::new();
         let planner = Planner::new(driver.state());
         let mut cluster = Cluster { driver, planner };
@@ -157,7 +157,7 @@ impl Cluster {
         cluster
     }
 
-    fn apply(&mut self, commands: impl IntoIterator<Item = Command>) -> Vec<StateEvent> {
+    pub(super) fn apply(&mut self, commands: impl IntoIterator<Item = Command>) -> Vec<StateEvent> {
         let commands: Vec<_> = commands.into_iter().map(|command| (None, command)).collect();
         let events = self.driver.apply(&commands, &mut Measurement::default());
         self.planner.observe(self.driver.state(), &events);
@@ -195,7 +195,7 @@ impl Cluster {
     }
 
     /// Places tasks until none is pending, and reports `update` for each.
-    fn place_tasks(&mut self, expected: u32, update: &AttemptUpdate) -> Result<()> {
+    pub(super) fn place_tasks(&mut self, expected: u32, update: &AttemptUpdate) -> Result<()> {
         let mut placed = 0;
         loop {
             self.fire_timers();

@@ -82,6 +82,11 @@ fn standby_drill() {
 fn every_guide_with_console_blocks_has_a_test() {
     for entry in fs::read_dir(programs::repository().join("docs/guides")).unwrap() {
         let entry = entry.unwrap();
+        // This guide needs the Python SDK, so `sdk/python/tests/test_hosting.py` runs it.
+        if entry.file_name() == "hosting.md" {
+            continue;
+        }
+
         let name = format!("\"guides/{}\"", entry.file_name().display());
         let is_runnable = fs::read_to_string(entry.path()).unwrap().contains("```console");
         assert!(!is_runnable || include_str!("guides.rs").contains(&name), "no test runs {name}");

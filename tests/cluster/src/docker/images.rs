@@ -1,6 +1,7 @@
 //! Images from a real registry, on each runtime and under `docker run`.
 
 mod digests;
+mod erasure;
 mod kinds;
 mod node;
 mod parity;

@@ -81,7 +81,7 @@ fn word_count_survives_leader_and_agent_kill() {
             let (task, _number) = name.rsplit_once('.').context("attempts are named TASK.NUMBER")?;
             ensure!(started.insert(task.to_owned()), "{task} started twice");
         }
-        let counted = fs::read(cluster.shared().join(&run).join("result"))?;
+        let counted = fs::read(cluster.shared().join(specs::run_dir(&run)).join("result"))?;
         ensure!(counted == expected()?, "the result differs from sort | uniq -c");
         println!("{} tasks exited while their agent was down; the result is correct", running.len());
         cluster.start_server(leader)?;

@@ -71,3 +71,8 @@ pub(crate) fn copy_word_count(to: &Path) -> Result<()> {
     }
     Ok(())
 }
+
+/// Returns the name of the directory of one of the default tenant's runs.
+pub(crate) fn run_dir(run: impl std::fmt::Display) -> String {
+    format!("default.{}.{run}", berth_types::id::TenantId::DEFAULT)
+}

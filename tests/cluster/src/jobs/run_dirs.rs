@@ -22,11 +22,14 @@ fn removes_only_idle_directories_of_unknown_runs() {
             anyhow::Ok(path)
         };
         let retained = [
-            create_dir(known, 40)?,
+            create_dir(specs::run_dir(known), 40)?,
             create_dir("user-data".into(), 40)?,
-            create_dir(RunId(1).to_string(), 6)?,
+            create_dir(specs::run_dir(RunId(1)), 6)?,
         ];
-        let removed = [create_dir(RunId(2).to_string(), 8)?, create_dir(format!("{}.1", RunId(2)), 8)?];
+        let removed = [
+            create_dir(specs::run_dir(RunId(2)), 8)?,
+            create_dir(format!("{}.1", specs::run_dir(RunId(2))), 8)?,
+        ];
         let trash = cluster.shared().join(".berth-trash");
         cluster.add_agent("a", "4")?;
         until("the sweep to finish", Duration::from_secs(60), async || {

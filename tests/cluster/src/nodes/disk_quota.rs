@@ -82,7 +82,7 @@ fn non_volume_files_are_reclaimed_automatically() {
         let many = start(cluster, job(GREEDY, "cd ${run.dir}; seq 3700 | xargs touch; sleep 600")?).await?;
         check_result(cluster, &many, EndReason::DiskExceeded).await?;
         check_tenant_recovers(cluster, disk, &many).await?;
-        ensure!(disk.join("runs").join(innocent).join("file").exists());
+        ensure!(disk.join("runs").join(specs::run_dir(innocent)).join("file").exists());
         check_other_tenant_works(cluster).await.map(drop)
     });
 }
@@ -98,7 +98,10 @@ fn quota_applies_only_when_disk_is_low_and_hint_names_right_directory() {
         )
         .await?;
         // Simulate an orphaned volume directory, which a restore can leave next to a volume of the same name.
-        let unknown = disk.join("volumes/greedy.data.999999");
+        let known =
+            find_entry(&disk.join("volumes"), "greedy.data.")?.context("the volume has no directory")?;
+        let orphan = Path::new("volumes").join(known).with_extension("999999");
+        let unknown = disk.join(&orphan);
         fs::create_dir(&unknown)?;
         fs::write(unknown.join("most"), vec![1; 80 << 20])?;
         // After a large change such as this 80 MiB write, the agent rescans the disk within a second.
@@ -108,7 +111,7 @@ fn quota_applies_only_when_disk_is_low_and_hint_names_right_directory() {
         check_result(cluster, &fills, EndReason::DiskExceeded).await?;
         let log = cluster.agents[0].daemon.as_ref().context("the agent is not running")?.log()?;
         ensure!(
-            log.contains("removing `volumes/greedy.data.999999` on the node")
+            log.contains(&format!("removing `{}` on the node", orphan.display()))
                 && !log.contains("volume delete"),
             "{log}"
         );
@@ -170,10 +173,20 @@ async fn fill(cluster: &Cluster, disk: &Path, dir: &str) -> Result<String> {
 
 /// Waits until a run's directory is removed, and checks that its tenant can write files again.
 async fn check_tenant_recovers(cluster: &Cluster, disk: &Path, run: &str) -> Result<()> {
-    let dir = disk.join("runs").join(run);
-    until("the run directory to be removed", TIMEOUT, async || Ok((!dir.exists()).then_some(()))).await?;
+    let runs = disk.join("runs");
+    until("the run directory to be removed", TIMEOUT, async || {
+        Ok(find_entry(&runs, run)?.is_none().then_some(()))
+    })
+    .await?;
     let modest = start(cluster, job(GREEDY, "echo little > ${run.dir}/file")?).await?;
     check_result(cluster, &modest, EndReason::Succeeded).await
+}
+
+/// Returns the name of an entry of `dir` that contains `part`.
+fn find_entry(dir: &Path, part: &str) -> Result<Option<String>> {
+    let mut names =
+        fs::read_dir(dir)?.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
+    Ok(names.find(|name| name.contains(part)))
 }
 
 async fn check_other_tenant_works(cluster: &Cluster) -> Result<String> {

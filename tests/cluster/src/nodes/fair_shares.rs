@@ -83,7 +83,10 @@ fn c17_guarantee_is_reclaimed_despite_leader_kill_during_grace_period() {
         fs::write(dir.join("end"), "")?;
         ensure!(client.wait(&lab).await?.succeeded() && client.wait(&shop).await?.succeeded());
         ensure!(["lab", "shop", "signaled"].map(lines) == [6, 3, 2]);
-        ensure!(client.tenant_usage(Some("lab".into()), 2).await?.tenants[0].preempted == 2);
+        let usage = client.tenant_usage(Some("lab".into()), None, None).await?;
+        ensure!(usage.rows.iter().map(|row| row.preempted).sum::<u64>() == 2);
+        check_command(cluster, "tenant usage --csv", 0, &["cpu_core_seconds", "\nlab,", "\nshop,"])?;
+        check_command(cluster, "tenant usage --csv -o json", 2, &[])?;
         Ok(())
     });
 }

@@ -72,6 +72,14 @@ fn token_grants_its_role_within_its_tenant_until_revoked() {
         check_output(&secure.with_token(&submitter, &["job", "apply", "job.yaml"])?, 0, &[])?;
         check_output(&secure.with_token(&viewer, &["job", "show", "hello"])?, 0, &["hello"])?;
         check_output(&secure.with_token(&submitter, &["node", "list"])?, 5, &["restricted to one tenant"])?;
+        for (token, tenant, exit, expected) in [
+            (&submitter, "acme--lab", 5, "admin"),
+            (&admin, "acme", 5, "its own tenant"),
+            (&admin, "acme--lab", 0, "added"),
+        ] {
+            let output = secure.with_token(token, &["tenant", "apply", tenant, "--limit", "cpu=1"])?;
+            check_output(&output, exit, &[expected])?;
+        }
         check_output(
             &secure.with_token(&submitter, &["job", "list", "--tenant", "default"])?,
             5,

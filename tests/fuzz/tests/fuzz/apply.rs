@@ -11,15 +11,17 @@ use berth_proto::convert::report;
 use berth_state::testing::Cluster;
 use berth_state::{assignment, control, due, snapshot};
 use berth_types::assignment::Intent;
+use berth_types::command::reply::Reply;
 use berth_types::command::{
-    AttemptUpdate, BackfillRequest, BatchAction, Command, DecideApproval, DrainRequest, Emit, MarkTask,
-    PauseRequest, RecoveredAttempt, RecoveredAttempts, RepairRequest, RetryRun, Submit, WindowSelector,
+    AttemptUpdate, BackfillRequest, BatchAction, Command, DecideApproval, DeleteScope, DrainRequest, Emit,
+    MarkTask, PauseRequest, RecoveredAttempt, RecoveredAttempts, RepairRequest, RetryRun, Submit,
+    TenantInTree, WindowSelector,
 };
 use berth_types::encoding::stored::sampled::{Random, Sampled};
 use berth_types::fixtures::test_node;
 use berth_types::id::{AttemptHandle, RequestId, RunId};
 use berth_types::job_spec::{ExecutorKind, JobSpec};
-use berth_types::model::{DEFAULT_TENANT, RunOrigin, Usage};
+use berth_types::model::{RunOrigin, Usage};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::{Millis, Timestamp};
 
@@ -27,6 +29,7 @@ use crate::specs::{CORPUS, accepted_mutant};
 
 const STEPS: usize = 60;
 const NODES: [&str; 2] = ["n1", "n2"];
+const TENANT: &str = "acme";
 
 #[test]
 fn extreme_commands_keep_the_state_consistent() {
@@ -34,13 +37,14 @@ fn extreme_commands_keep_the_state_consistent() {
         let mut world = World { fuzzer, cluster: Cluster::new() };
         world.cluster.now = Timestamp(1_800_000_000_000);
         NODES.into_iter().for_each(|name| world.register(name));
-        for name in ["deploy", "db"] {
-            world.cluster.set_semaphore(name, 2);
-        }
+        world.create_tenant();
         CORPUS.iter().for_each(|spec| world.submit(spec.clone()));
         (0..STEPS).for_each(|_| world.step());
         let tables = world.cluster.state.tables();
         assert_eq!(snapshot::decode(snapshot::encode(tables)).unwrap().hash(), tables.hash());
+
+        world.erase_tenant();
+        world.create_tenant();
     }
 }
 
@@ -93,7 +97,43 @@ impl World {
         self.cluster.execute(Command::RegisterNode(node));
     }
 
+    fn create_tenant(&mut self) {
+        let create = Command::replace_tenants(vec![TenantInTree::new(TENANT)], false);
+        assert_eq!(self.cluster.execute(create), Reply::Done);
+
+        for name in ["deploy", "db"].map(str::to_owned) {
+            let tenant = TENANT.to_owned();
+            self.cluster.execute(Command::SetSemaphore { tenant, name, permits: Some(2), description: None });
+        }
+    }
+
+    /// Erases the tenant while commands keep arriving, and releases its name.
+    fn erase_tenant(&mut self) {
+        self.cluster.execute(Command::delete_tenant(TENANT, DeleteScope::Subtree));
+        (0..3).for_each(|_| self.step());
+
+        for _ in 0..1_000 {
+            // Losing the nodes ends any number of attempts in a few commands.
+            for (node, record) in self.cluster.state.tables().nodes().clone().iter() {
+                if record.disconnected_since().is_none() {
+                    self.cluster.execute(Command::MarkNodeLost { node, epoch: record.epoch });
+                }
+            }
+            if self.cluster.state.is_frozen() {
+                self.cluster.execute(Command::Adopt);
+            }
+
+            self.cluster.sleep(Millis::from_secs(1));
+            self.cluster.advance();
+            if self.cluster.execute(Command::ReleaseTenantName { name: TENANT.to_owned() }) == Reply::Done {
+                return;
+            }
+        }
+        panic!("the erasure is stuck: {:?}", self.cluster.state.tables().timers());
+    }
+
     fn submit(&mut self, spec: JobSpec) {
+        let spec = JobSpec { tenant: TENANT.to_owned(), ..spec };
         let submit = Submit {
             tenant: spec.tenant.clone(),
             job: spec.name.clone(),
@@ -213,7 +253,7 @@ impl World {
     fn user_command(&mut self) -> Command {
         let runs = self.cluster.state.tables().runs().iter().map(|(_, run)| run.id);
         let run = self.fuzzer.pick(runs).unwrap_or(RunId(0));
-        let tenant = DEFAULT_TENANT.to_owned();
+        let tenant = TENANT.to_owned();
         let job = self.fuzzer.pick(CORPUS.iter()).unwrap().name.clone();
         let node = NODES[self.fuzzer.below(2)].to_owned();
         let duration = Millis(self.fuzzer.number());

@@ -107,6 +107,9 @@ impl Simulation {
             if index > self.history.lock().last() {
                 return Err(format!("the acknowledged entry {index} is past the end of the log"));
             }
+            if self.history.lock().erased.requests.contains(&key) {
+                continue;
+            }
             if let Some(message) = find_lost_write(&state, command, reply) {
                 return Err(message);
             }

@@ -51,6 +51,10 @@ impl Fires {
             }
         }
         for (handle, job) in before.tables().jobs().unshared(after.tables().jobs()) {
+            // An erasure discards the undecided times.
+            if after.tenant(job.tenant).is_deleted() {
+                continue;
+            }
             for schedule in schedules(before, job) {
                 self.check_order(after, handle, &schedule)?;
             }

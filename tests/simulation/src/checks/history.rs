@@ -12,9 +12,11 @@ use berth_types::id::AttemptHandle;
 use berth_types::time::{Millis, Timestamp};
 
 use crate::agent::shutdown::has_counted;
+use crate::checks::erased::Erased;
 use crate::checks::fires::Fires;
 use crate::checks::pipelines::Successes;
 use crate::checks::services::Services;
+use crate::checks::usage::Usage;
 use crate::counts::Counts;
 use crate::options::Options;
 use crate::simulation::EPOCH;
@@ -37,6 +39,7 @@ pub(crate) struct Backup {
     pub(crate) entry: EntryId,
     pub(crate) state: State,
     fires: Fires,
+    usage: Usage,
 }
 
 /// An entry as it was first applied by any member.
@@ -61,6 +64,8 @@ pub(crate) struct History {
     successes: Option<Successes>,
     pub(crate) fires: Fires,
     pub(crate) services: Services,
+    pub(crate) erased: Erased,
+    usage: Usage,
     /// The attempts that have counted as a success or have used a retry.
     pub(crate) counted_attempts: BTreeSet<AttemptHandle>,
     counts: Counts,
@@ -81,6 +86,8 @@ impl History {
             successes: options.has_pipelines().then(Successes::default),
             fires: Fires::default(),
             services: Services::default(),
+            erased: Erased::default(),
+            usage: Usage::default(),
             counted_attempts: BTreeSet::new(),
             counts: Counts::default(),
             violation: None,
@@ -116,7 +123,7 @@ impl History {
     pub(crate) fn back_up(&self) -> Backup {
         let index = self.last();
         let entry = EntryId { term: self.records[&index].term, index };
-        Backup { entry, state: self.latest.clone(), fires: self.fires.back_up() }
+        Backup { entry, state: self.latest.clone(), fires: self.fires.back_up(), usage: self.usage.clone() }
     }
 
     /// Starts the history of a restored cluster, and returns the initial position of its log.
@@ -126,6 +133,7 @@ impl History {
         self.store(entry, &[], &backup.state);
         self.latest = backup.state;
         self.fires = backup.fires;
+        self.usage = backup.usage;
         entry
     }
 
@@ -154,6 +162,7 @@ impl History {
     ) {
         self.store(entry, data, after);
         self.counts.entries += 1;
+        self.erased.record(before, after);
         let command = Envelope::decode(data).map(|envelope| envelope.command);
         self.log_event(|| format!("log {} {}: {command:?} -> {applied:?}", entry.term, entry.index));
         for event in &applied.events {
@@ -189,6 +198,13 @@ impl History {
                 "at log index {}: {message}\n  {command:?} -> {applied:?}",
                 entry.index
             ));
+        }
+
+        let has_usage_changed = self.usage.record(before, after, command.as_ref().ok(), &applied.events);
+        if (has_usage_changed || full_check)
+            && let Err(message) = self.usage.check(after)
+        {
+            self.record_violation(format!("at log index {}: {message}", entry.index));
         }
         self.latest = after.clone();
     }

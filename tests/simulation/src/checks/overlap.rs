@@ -47,6 +47,9 @@ impl Simulation {
                     if state.restore().is_some_and(|restore| restore.lost().contains(&execution.attempt)) {
                         continue;
                     }
+                    if self.history.lock().erased.attempts.contains(&execution.attempt) {
+                        continue;
+                    }
                     return Err(format!("unknown attempt {} was started", execution.attempt));
                 };
                 // A removed node's name is no longer in the state.

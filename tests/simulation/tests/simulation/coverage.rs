@@ -6,7 +6,7 @@ use berth_simulation::size;
 use berth_types::command::Command;
 use berth_types::encoding::canonical::VariantName as _;
 
-use crate::{ANY, PIPELINES, RESTORE, SERVICES};
+use crate::{ANY, ERASURE, PIPELINES, RESTORE, SERVICES};
 
 /// The commands that no seed reaches.
 const UNREACHED: [(&str, &str); 3] = [
@@ -29,7 +29,7 @@ const RARE: [(&str, &str); 4] = [
 #[test]
 fn every_command_is_reached_or_listed_with_a_reason() {
     let mut missing: BTreeSet<&str> = Command::VARIANT_NAMES.iter().copied().collect();
-    for seeds in [&RESTORE, &PIPELINES, &SERVICES, &ANY] {
+    for seeds in [&RESTORE, &PIPELINES, &SERVICES, &ERASURE, &ANY] {
         assert!(seeds.failures.is_empty(), "some seeds have failed; see the test of their scenario");
         missing.retain(|name| !seeds.commands.contains(name));
     }

@@ -24,6 +24,7 @@ static ANY: LazyLock<Seeds> = LazyLock::new(|| Seeds::run(Scenario::Any, size(4,
 static SERVICES: LazyLock<Seeds> =
     LazyLock::new(|| Seeds::run(Scenario::Services, size(1, 100, 1_000), SECONDS));
 static PIPELINES: LazyLock<Seeds> = LazyLock::new(|| Seeds::run(Scenario::Pipelines, size(1, 30, 500), 20));
+static ERASURE: LazyLock<Seeds> = LazyLock::new(|| Seeds::run(Scenario::Erasure, size(1, 30, 500), 30));
 static RESTORE: LazyLock<Seeds> = LazyLock::new(|| Seeds::run(Scenario::Restore, size(2, 30, 500), 10));
 
 /// The combined results of the first seeds of a scenario.
@@ -197,4 +198,10 @@ fn services_stay_within_their_budget_and_recover() {
         counts.restarts_in_place
     );
     assert!(counts.fenced_leaders >= seeds / 2, "only {} leaders were fenced", counts.fenced_leaders);
+}
+
+#[test]
+fn erasures_reach_all_nodes_under_faults() {
+    ERASURE.passed();
+    assert!(ERASURE.commands.contains("ConfirmErasures"));
 }

@@ -25,8 +25,9 @@ impl Slots {
     /// Takes a slot, unless the tenant has used up its share.
     pub(super) fn take(&self, tenant: String) -> Option<Slot<'_>> {
         let mut holders = self.holders();
-        let own = holders.iter().filter(|holder| **holder == tenant).count();
-        if own + holders.len() >= self.capacity {
+        let free = self.capacity.saturating_sub(holders.len()) as u64;
+        let usage = holders.iter().map(|holder| (holder.as_str(), 1));
+        if berth_shares::room(&tenant, usage, |held| free.saturating_sub(held).div_ceil(2)) == 0 {
             return None;
         }
         holders.push(tenant.clone());
@@ -57,6 +58,7 @@ mod tests {
         let take_all = |tenant: &str| Vec::from_iter(std::iter::from_fn(|| slots.take(tenant.to_owned())));
         let evil = take_all("evil");
         assert_eq!((evil.len(), take_all("good").len()), (4, 2));
+        assert!(take_all("evil--child").is_empty());
         drop(evil);
         assert_eq!(take_all("good").len(), 4);
     }

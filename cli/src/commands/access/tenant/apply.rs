@@ -34,7 +34,7 @@ pub(crate) struct Apply {
     /// Apply all tenants in this file atomically; omitted settings are reset to their defaults
     #[arg(short, long, conflicts_with_all = ["name", "Settings"])]
     file: Option<PathBuf>,
-    /// Allow limits below current usage and guarantees above cluster capacity; running tasks are not stopped
+    /// Allow limits below current usage and, for operators, guarantees above cluster capacity; running tasks are not stopped
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -43,7 +43,7 @@ pub(crate) struct Apply {
 
 #[derive(Debug, Default, Args)]
 struct Settings {
-    /// Parent tenant
+    /// Parent tenant [default: `shop` for a name such as `shop--acme`]
     #[arg(long, value_name = "TENANT")]
     parent: Option<String>,
     /// Move the tenant to the root of the tree
@@ -77,7 +77,7 @@ struct Settings {
     /// Rate limit for submissions and all other writes
     #[arg(long, value_name = "N|none", value_parser = parse_count_limit)]
     submissions_per_second: Option<CountLimit>,
-    /// Count what tasks request toward the memory limit, instead of their `memory_max`
+    /// Count what tasks request toward the memory limit, instead of their `memory_max` (operators only)
     #[arg(long, value_name = "BOOL")]
     memory_overcommit: Option<bool>,
     /// Default notification channels for failed jobs whose spec names none (repeatable or comma-separated)
@@ -232,14 +232,12 @@ async fn check_limits(session: &Session, client: &Client, limits: &[(String, u64
         return Ok(());
     }
     let mut all: BTreeMap<String, u64> = STANDARD_RESOURCES.map(|name| (name.to_owned(), 0)).into();
-    for (name, amount) in client
-        .nodes()
-        .collect()
-        .await?
-        .into_iter()
-        .filter_map(|node| node.facts)
-        .flat_map(|facts| facts.capacity)
-    {
+    let nodes = match client.nodes().collect().await {
+        // A tenant's admin cannot see the nodes. The server still rejects unknown resources.
+        Err(berth_client::Error::Denied(_)) => return Ok(()),
+        nodes => nodes?,
+    };
+    for (name, amount) in nodes.into_iter().filter_map(|node| node.facts).flat_map(|facts| facts.capacity) {
         let sum = all.entry(name).or_default();
         *sum = sum.saturating_add(amount);
     }

@@ -1,5 +1,7 @@
 //! Tenant limits and changes to the tenant tree.
 
+use berth_types::command::DeleteScope;
+
 use super::*;
 
 #[test]
@@ -124,7 +126,7 @@ fn only_empty_tenant_is_deleted_and_releases_guarantee() {
     let mut leader = TestLeader::with(&["4"], &["p", "a parent=p guarantee=4", "busy"]);
     leader.submit("busy", tasks(1, "1"));
     let deleted = ["default", "busy", "p", "a", "p", "p"]
-        .map(|name| leader.apply(Command::DeleteTenant { name: name.into() }) == Reply::Done);
+        .map(|name| leader.apply(Command::delete_tenant(name, DeleteScope::IfEmpty)) == Reply::Done);
     assert_eq!(deleted, [false, false, false, true, true, false]);
-    assert_eq!(leader.set(&["a", "b guarantee=4"], false), "");
+    assert_eq!(leader.set(&["b guarantee=4"], false), "");
 }

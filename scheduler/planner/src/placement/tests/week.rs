@@ -51,11 +51,16 @@ fn guarantees_are_met_within_grace_and_waits_are_explained() {
         }
         leader.cluster.sleep(Millis::from_secs(HOUR_S - GRACE_S));
     }
-    let usage = metering::RecentUsage::new(leader.state(), 8, leader.cluster.now);
-    let sums = names.map(|name| usage.total(leader.state().tenant_named(name).unwrap()));
-    assert_eq!(sums.each_ref().map(|sum| sum.longest_owed_s), [0, GRACE_S, GRACE_S, GRACE_S]);
-    assert!(sums[0].preempted > 0 && sums[2].preempted + sums[3].preempted == 0);
-    let used: u128 = sums.iter().map(|sum| sum.used[&leader.state().index().resources()["cpu"]]).sum();
+    let report = metering::UsageReport::new(leader.state(), 0..9, leader.cluster.now);
+    let usage = names.map(|name| report.of(leader.state().tenant_named(name).unwrap()));
+    let longest = usage.each_ref().map(|days| days.values().map(|day| day.guarantees.longest_owed_s).max());
+    assert_eq!(longest, [0, GRACE_S, GRACE_S, GRACE_S].map(Some));
+    let was_preempted = usage.each_ref().map(|days| days.values().any(|day| day.guarantees.preempted > 0));
+    assert!(was_preempted[0] && !was_preempted[2] && !was_preempted[3]);
+
+    let cpu = leader.state().index().resources()["cpu"];
+    let days = usage.iter().flat_map(|days| days.values());
+    let used = days.filter_map(|day| day.allocated.get(&cpu)).sum::<u128>() / 1000;
     assert!(
         (23_000..=24_000).contains(&(used / u128::from(7 * 24 * HOUR_S))),
         "unused guarantees are lent: {used}"

@@ -198,7 +198,7 @@ fn update_tenant(name: u8, limit: Option<u64>, paths: &[&str]) -> Command {
     tenant.spec.notify = vec![Notify::always("ops")];
 
     // A limit on a resource that no node has needs `force`.
-    Command::ApplyTenants { tenants: vec![(tenant, UpdateMask::of(paths))], force: is_gpu }
+    Command::ApplyTenants { tenants: vec![(tenant, UpdateMask::of(paths))], force: is_gpu, admin: None }
 }
 
 pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {

@@ -1,11 +1,16 @@
 //! Lookups in the indexes of tokens, which keep a command from having to scan the table.
 
-use berth_types::id::TokenHash;
+use berth_types::id::{TenantHandle, TokenHash};
 use berth_types::time::Timestamp;
 
 use crate::Index;
 
 impl Index {
+    pub(crate) fn tokens_of(&self, tenant: TenantHandle) -> impl Iterator<Item = TokenHash> {
+        let all = (Some(tenant), String::new())..(Some(TenantHandle(tenant.0 + 1)), String::new());
+        self.token_names().range(all).map(|(_, hash)| *hash)
+    }
+
     pub(crate) fn tokens_expired_at(&self, now: Timestamp) -> Vec<TokenHash> {
         self.token_expiries().iter().take_while(|(at, _)| *at <= now).map(|(_, hash)| *hash).collect()
     }

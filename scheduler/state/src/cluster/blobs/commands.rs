@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use berth_types::blob::{BLOB_BYTES_MAX, BLOBS_MAX, Blob, Digest};
+use berth_types::blob::{BLOB_BYTES_MAX, BLOBS_MAX, Blob, BlobKey, Digest};
 use berth_types::command::CommitBlobs;
 use berth_types::command::reply::{Rejection, Reply};
+use berth_types::id::TenantHandle;
 use berth_types::model::{BlobHolder, BlobRecord};
 
 use super::{HOLD_MEMORY, RECORD_MEMORY, disk_bytes, hold_blob, manifest_memory};
@@ -102,15 +103,29 @@ pub(crate) fn collect_blobs(cx: &mut Change<'_>) -> Reply {
     while let Some(key) = cx.state.expired_blob(cx.now)
         && cx.try_spend()
     {
-        tables::blobs::remove(cx.state, &key).expect("an indexed blob exists");
-        if let Some(files) = tables::manifests::remove(cx.state, &key) {
-            for file in files.iter() {
-                tables::blobs::update(cx.state, &(key.0, *file), |record| record.users -= 1);
-            }
-            cx.spend_saturating(files.len());
-        }
+        remove_blob(cx, key);
     }
     Reply::Done
+}
+
+/// Removes one of a deleted tenant's blobs. Returns false if only those are left that another tenant uses, such as a
+/// template's upload in the runs of a former child.
+pub(crate) fn erase_blob(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
+    let next = cx.state.index.unused_blobs_by_tenant().get_next(&(tenant, Digest::default())).copied();
+    let Some(key) = next.filter(|(owner, _)| *owner == tenant) else { return false };
+
+    remove_blob(cx, key);
+    true
+}
+
+fn remove_blob(cx: &mut Change<'_>, key: BlobKey) {
+    tables::blobs::remove(cx.state, &key).expect("an indexed blob exists");
+    if let Some(files) = tables::manifests::remove(cx.state, &key) {
+        for file in files.iter() {
+            tables::blobs::update(cx.state, &(key.0, *file), |record| record.users -= 1);
+        }
+        cx.spend_saturating(files.len());
+    }
 }
 
 /// Bounds the cost of a command, which is not split over several entries.

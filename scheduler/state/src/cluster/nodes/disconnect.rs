@@ -22,6 +22,7 @@ use berth_types::time::Millis;
 use super::grace;
 use crate::cluster::resources::release_resources;
 use crate::cluster::tables;
+use crate::cluster::tenants::deletion::forget_confirmations;
 use crate::hooks;
 use crate::store::Change;
 
@@ -140,6 +141,7 @@ pub(in crate::cluster) fn delete_node(cx: &mut Change<'_>, handle: NodeHandle) {
     }
     tables::nodes::remove(cx.state, handle);
     keep_name(cx, handle, node.name.clone());
+    forget_confirmations(cx.state, handle);
     release_resources(cx.state, &node.capacity);
     hooks::take_unknown_volumes(cx.state, handle);
     cx.emit(StateEvent::NodeRemoved(handle));

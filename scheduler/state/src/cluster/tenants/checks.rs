@@ -1,11 +1,15 @@
 //! Validation of tenant changes. Each function is named after the rule it enforces.
 
+use berth_shares::SEPARATOR;
 use berth_types::command::reply::Rejection;
 use berth_types::command::{TenantInTree, UpdateMask};
 use berth_types::id::{ResourceHandle, TenantHandle};
+use berth_types::model::Tenant;
+use berth_types::name::NameKind;
 use berth_types::resources;
 use berth_types::resources::{CPU, MEMORY, RESOURCES_MAX};
 
+use super::deletion::keys_of;
 use crate::State;
 use crate::cluster::quota::Quota;
 
@@ -52,28 +56,47 @@ pub(super) fn resources_are_known(
     Ok(())
 }
 
-pub(super) fn parents_form_a_tree(state: &State) -> Result<(), Rejection> {
-    for (_, tenant) in state.tables.tenants().iter() {
-        let path = || std::iter::successors(Some(tenant), |tenant| Some(state.tenant(tenant.parent?)));
-        if path().nth(DEPTH_MAX).is_none() {
-            continue;
-        }
-        let mut names = Vec::new();
-        for ancestor in path().take(DEPTH_MAX + 1) {
-            if names.contains(&&ancestor.name) {
-                return Err(Rejection::Invalid(format!(
-                    "tenant `{}` would be its own ancestor",
-                    ancestor.name
-                )));
-            }
-            names.push(&ancestor.name);
-        }
+/// Checks that a name uses the separator only after the name of another tenant. `a---b` would be ambiguous.
+pub(super) fn name_has_a_known_prefix(state: &State, name: &str) -> Result<(), Rejection> {
+    let Some(prefix) = berth_shares::prefix(name) else { return Ok(()) };
+
+    if !name.split(SEPARATOR).all(|part| NameKind::Object.is_valid(part)) {
         return Err(Rejection::Invalid(format!(
-            "tenant `{}` would exceed the maximum nesting depth of {DEPTH_MAX}",
-            tenant.name
+            "cannot create tenant `{name}`: each `{SEPARATOR}` must be followed by a letter or digit"
+        )));
+    }
+    if state.tenant_named(prefix).is_none() {
+        return Err(Rejection::Invalid(format!(
+            "cannot create tenant `{name}`: names that begin with `{prefix}{SEPARATOR}` are reserved for the \
+             descendants of `{prefix}`; create that tenant first, or use a single `-`"
         )));
     }
     Ok(())
+}
+
+/// Checks that a tenant's ancestors lead to the root, by way of the tenant after which it is named.
+pub(super) fn ancestors_are_valid(state: &State, tenant: &Tenant) -> Result<(), Rejection> {
+    let name = &tenant.name;
+    let mut names: Vec<&str> = Vec::new();
+    for ancestor in std::iter::successors(Some(tenant), |tenant| Some(state.tenant(tenant.parent?))) {
+        // An ancestor may have taken the name of a deleted tenant.
+        if !tenant.is_deleted() && names.contains(&ancestor.name.as_str()) {
+            return Err(Rejection::Invalid(format!("tenant `{}` would be its own ancestor", ancestor.name)));
+        }
+        if names.len() == DEPTH_MAX {
+            return Err(Rejection::Invalid(format!(
+                "tenant `{name}` would exceed the maximum nesting depth of {DEPTH_MAX}"
+            )));
+        }
+        names.push(&ancestor.name);
+    }
+
+    match berth_shares::prefix(name) {
+        Some(prefix) if !tenant.is_deleted() && !names.contains(&prefix) => Err(Rejection::Invalid(format!(
+            "tenant `{name}` must be a descendant of `{prefix}`, after which it is named"
+        ))),
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Checks that child guarantees do not exceed their parent's guarantee, and that no guarantee exceeds a
@@ -160,37 +183,51 @@ pub(super) fn guarantees_fit_capacity(before: &State, after: &State) -> Result<(
 pub(super) fn owns_nothing(state: &State, tenant: TenantHandle) -> Result<(), Rejection> {
     let tables = &state.tables;
     let index = &state.index;
-    let first = || (tenant, String::new())..(TenantHandle(tenant.0 + 1), String::new());
-    if let Some((_, job)) = index.instances().range(first()).next() {
+    if let Some((_, job)) = index.instances().range(keys_of(tenant)).next() {
         return Err(Rejection::InUse(format!(
             "tenant `{}` still has an instance of the job template `{job}`; move the tenant out of its parent with \
              `berth tenant apply --no-parent`, which deletes its instances",
             state.tenant(tenant).name
         )));
     }
-    let token = tables.tokens().iter().find(|(_, token)| token.tenant == Some(tenant));
+    let token = index.tokens_of(tenant).next().and_then(|hash| tables.tokens().get(&hash));
     let owned = [
         (
             "child",
             "tenant delete",
             index.quotas.children(tenant).next().map(|child| &state.tenant(child).name),
         ),
-        ("job", "job delete", index.jobs().range(first()).next().map(|((_, name), _)| name)),
-        ("calendar", "calendar delete", tables.calendars().range(first()).next().map(|((_, name), _)| name)),
-        ("volume", "volume delete", tables.volumes().range(first()).next().map(|((_, name), _)| name)),
+        ("job", "job delete", index.jobs().range(keys_of(tenant)).next().map(|((_, name), _)| name)),
+        (
+            "calendar",
+            "calendar delete",
+            tables.calendars().range(keys_of(tenant)).next().map(|((_, name), _)| name),
+        ),
+        (
+            "volume",
+            "volume delete",
+            tables.volumes().range(keys_of(tenant)).next().map(|((_, name), _)| name),
+        ),
         (
             "semaphore",
             "semaphore delete",
-            tables.semaphores().range(first()).next().map(|((_, name), _)| name),
+            tables.semaphores().range(keys_of(tenant)).next().map(|((_, name), _)| name),
         ),
-        ("secret", "secret delete", tables.secrets().range(first()).next().map(|((_, name), _)| name)),
-        ("token", "token revoke", token.map(|(_, token)| &token.name)),
+        (
+            "secret",
+            "secret delete",
+            tables.secrets().range(keys_of(tenant)).next().map(|((_, name), _)| name),
+        ),
+        ("token", "token revoke", token.map(|token| &token.name)),
     ];
     let owned = owned.iter().filter_map(|(what, subcommand, name)| {
         name.map(|name| format!("the {what} `{name}` (`berth {subcommand}`)"))
     });
     match owned.collect::<Vec<_>>().join(", ") {
         list if list.is_empty() => Ok(()),
-        list => Err(Rejection::InUse(format!("tenant `{}` still has {list}", state.tenant(tenant).name))),
+        list => Err(Rejection::InUse(format!(
+            "tenant `{}` still has {list}; `berth tenant erase` deletes everything",
+            state.tenant(tenant).name
+        ))),
     }
 }

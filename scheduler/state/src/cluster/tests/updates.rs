@@ -26,7 +26,7 @@ fn reject(cluster: &mut Cluster, command: Command, expected: &str) {
 fn update_limit(resource: &str, amount: u64, path: &str) -> Command {
     let mut tenant = TenantInTree::new("acme");
     tenant.spec.limit.insert(resource.to_owned(), amount);
-    Command::ApplyTenants { tenants: vec![(tenant, UpdateMask::of(&[path]))], force: false }
+    Command::ApplyTenants { tenants: vec![(tenant, UpdateMask::of(&[path]))], force: false, admin: None }
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn limits_compose_and_a_retry_does_not_undo_a_later_update() {
 fn force_limit(resource: &str, path: &str) -> Command {
     let mut tenant = TenantInTree::new("acme");
     tenant.spec.limit.insert(resource.to_owned(), 1);
-    Command::ApplyTenants { tenants: vec![(tenant, UpdateMask::of(&[path]))], force: true }
+    Command::ApplyTenants { tenants: vec![(tenant, UpdateMask::of(&[path]))], force: true, admin: None }
 }
 
 #[test]

@@ -98,7 +98,7 @@ fn evict_pages(cx: &mut Change<'_>) {
     }
 }
 
-fn delete_page(cx: &mut Change<'_>, dataset: DatasetHandle, page: u32) {
+pub(super) fn delete_page(cx: &mut Change<'_>, dataset: DatasetHandle, page: u32) {
     tables::materializations::remove(cx.state, &(dataset, page));
     tables::datasets::update(cx.state, &dataset, |dataset| dataset.pages -= 1);
     for window in

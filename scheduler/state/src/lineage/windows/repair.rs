@@ -113,8 +113,11 @@ pub(crate) fn advance_repair(cx: &mut Change<'_>, id: u64, repair: &Batch) -> Ba
 }
 
 fn rebuild(cx: &mut Change<'_>, id: u64, window: Window) {
-    // Another repair may have blocked the window since it became ready.
-    if cx.state.blocker_of_new_run(window).is_some() {
+    if cx.state.tenant(cx.state.dataset(window.dataset).tenant).is_deleted() {
+        set_rebuild(cx, id, window, RebuildState::LeftStale, None);
+        wake_readers_later(cx, window, false);
+    } else if cx.state.blocker_of_new_run(window).is_some() {
+        // Another repair has blocked the window since it became ready.
         set_rebuild(cx, id, window, RebuildState::Waiting, None);
     } else {
         let run = run_window(cx, window, |at| RunCause::Repair { id, at });

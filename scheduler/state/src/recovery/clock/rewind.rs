@@ -6,7 +6,7 @@
 //! All of this happens in one log entry, because afterwards old and new timestamps cannot be told apart. Like
 //! loading a snapshot, it visits every record and rebuilds the index.
 
-use berth_types::id::{JobHandle, TenantHandle};
+use berth_types::id::JobHandle;
 use berth_types::model::{RootCause, Timer};
 use berth_types::time::Timestamp;
 
@@ -17,7 +17,8 @@ use crate::{State, Tables, cluster, lineage, notifications, runs, services, stor
 
 pub(super) fn rewind(cx: &mut Change<'_>, to: Timestamp) {
     let shift = Shift { to, by: cx.now.since(to) };
-    // Timers go first, because they are mapped by the old timestamps in their records.
+    // Usage and timers go first, because they are mapped by the old timestamps in other records.
+    metering::rewind_usage(cx.state, shift);
     rewind_timers(cx, shift);
     let jobs: Vec<JobHandle> = cx.state.tables.jobs().iter().map(|(handle, _)| handle).collect();
     for job in jobs {
@@ -32,7 +33,6 @@ pub(super) fn rewind(cx: &mut Change<'_>, to: Timestamp) {
     lineage::rewind_lineage(cx, shift);
     services::rewind_services(cx, shift);
     rewind_skipped_entries(cx, shift);
-    metering::delete_days(cx.state, (metering::day_of(to) + 1, TenantHandle(0))..);
     cx.state.rebuild_index();
     runs::rearm_run_timeouts(cx, to);
 }
@@ -84,6 +84,8 @@ fn rewound_timer(state: &State, at: Timestamp, timer: Timer, shift: Shift) -> Op
         | Timer::WorkItems
         | Timer::Postponed(_)
         | Timer::RetryInstances(_)
+        | Timer::StopTenant { .. }
+        | Timer::EraseTenant(_)
         | Timer::PerNodeServices(_)
         | Timer::Health(_)
         | Timer::EventQueue(_)

@@ -191,7 +191,7 @@ fn create_run_for(cx: &mut Change<'_>, node: NodeHandle, recovered: &RecoveredAt
     let id = recovered.labels.run;
     let RunOrigin { cause, logical_date, params, no_downstream, upstream, version, timezone, ad_hoc, .. } =
         recovered.origin.clone()?;
-    let job = cx.state.job_named(cx.state.tenant_named(&labels.tenant)?, &labels.job)?;
+    let job = cx.state.job_named(cx.state.live_tenant_with_id(labels.tenant_id)?, &labels.job)?;
     // An ordinary job may have replaced the template after the backup.
     if cx.state.is_template(job) || !services::may_adopt_run(cx, job, cause, recovered.is_live()) {
         return None;

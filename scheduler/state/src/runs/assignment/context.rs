@@ -6,13 +6,15 @@ pub(in crate::runs) mod values;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use berth_types::assignment::{FileSource, Labels, Launch, LaunchFile, Limits, Part, Program, Volume};
+use berth_types::assignment::{
+    FileSource, Labels, Launch, LaunchFile, Limits, Part, Program, TenantKey, Volume,
+};
 use berth_types::command::ControlInput;
 use berth_types::encoding::stored;
 use berth_types::job_spec::template::{Piece, Template, Variable};
 use berth_types::job_spec::{
     Approval, Control, FileContent, HealthCheck, PROCESSES_DEFAULT, ProgramSpec, TaskFile, TaskRole,
-    TaskSpec, Values,
+    TaskSpec, Values, upload,
 };
 use berth_types::model::{Attempt, AttemptState, Node, Run, RunOrigin, Step, TargetWindow, Task, UserIds};
 use berth_types::reason::EndReason;
@@ -201,6 +203,7 @@ impl<'a> LaunchContext<'a> {
             freeze_limit: self.state.freeze_limit(self.attempt()?),
             labels: Labels {
                 tenant: self.tenant.to_owned(),
+                tenant_id: self.state.tenant(self.state.job(self.run.job).tenant).id,
                 job: self.job.to_owned(),
                 run: self.run.id,
                 task: spec.name.clone(),
@@ -211,7 +214,7 @@ impl<'a> LaunchContext<'a> {
             tenant_user: Some(UserIds::of_tenant(self.state.job(self.run.job).tenant)),
             volumes: self.volumes(),
             container: spec.container.clone(),
-            upload: self.state.spec(self.run.spec).upload.clone(),
+            upload: self.upload(),
             files: self.files()?,
             security: spec.security.clone(),
             resources: self.named_resources(),
@@ -306,7 +309,7 @@ impl<'a> LaunchContext<'a> {
         used.filter_map(|(used, name)| {
             let volume = self.state.volume(tenant, &name)?;
             Some(Volume {
-                dir: volume.dir_name(self.tenant, &name),
+                dir: volume.dir_name(self.state.tenant(tenant), &name),
                 path: used.path.clone(),
                 read_only: used.read_only,
                 exists: volume.exists,
@@ -321,7 +324,16 @@ impl<'a> LaunchContext<'a> {
 
     fn run_dir(&self) -> Result<String, Error> {
         let Some(node) = self.node()? else { return Ok("${run.dir}".to_owned()) };
-        Ok(format!("{}/{}", node.facts.run_dirs.trim_end_matches('/'), self.run.dir_name()))
+        let tenant = self.state.tenant(self.state.job(self.run.job).tenant);
+        Ok(format!("{}/{}", node.facts.run_dirs.trim_end_matches('/'), self.run.dir_name(tenant)))
+    }
+
+    /// Returns the node's name for the spec's upload. That of a job template belongs to the template's tenant.
+    fn upload(&self) -> Option<String> {
+        let spec = self.state.spec(self.run.spec);
+        let (_, digest) = upload::parse_name(spec.upload.as_deref()?)?;
+        let owner = spec.template_tenant().unwrap_or(self.state.job(self.run.job).tenant);
+        Some(upload::name(&TenantKey::of(self.state.tenant(owner)).to_string(), digest))
     }
 
     pub(super) fn program(&self) -> Result<Program, Error> {

@@ -158,7 +158,7 @@ fn substitutes_every_variable() {
     tenant=default
     job.name=count
     run.id=RUN
-    run.dir=/srv/berth/runs/RUN
+    run.dir=/srv/berth/runs/default.0000000000000000.RUN
     run.logical_date=1970-01-01T00:16:40Z
     run.date=1970-01-01
     run.failed_tasks=
@@ -210,10 +210,10 @@ fn standard_variables_precede_and_override_spec_env() {
     BERTH_TASK_COUNT=1
     BERTH_ATTEMPT=1
     BERTH_NODE=n1
-    BERTH_RUN_DIR=/srv/berth/runs/RUN
+    BERTH_RUN_DIR=/srv/berth/runs/default.0000000000000000.RUN
     MINE=i0
     ");
-    assert_eq!(launch.run_dir, Some(format!("/srv/berth/runs/{id}")));
+    assert_eq!(launch.run_dir, Some(format!("/srv/berth/runs/default.0000000000000000.{id}")));
     let cpu_milli = Some(1000);
     let memory_max = Some(1 << 20);
     let limits = Limits { cpu_milli, memory_max, pids: 4_096, cpu_max: None, disk_max: None };

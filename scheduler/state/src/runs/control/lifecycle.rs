@@ -30,16 +30,16 @@ use crate::runs::task::{apply_retry_policy, enter_attempt, set_task_state, store
 use crate::store;
 use crate::store::{Change, Memory};
 
-/// Starts control tasks while the budget lasts. Top-level tenants take turns, and the leader proposes the rest again.
+/// Starts control tasks while the budget lasts. Tenants take turns, and the leader proposes the rest again.
 pub(crate) fn start_control_tasks(cx: &mut Change<'_>, starts: Vec<ControlStart>) -> Reply {
     let mut queues: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
     for start in starts {
         if let Some(step) = cx.state.step_of(start.task) {
             let tenant = cx.state.tenant_of_step(cx.state.step(step));
-            queues.entry(cx.state.index.quotas.top(tenant)).or_default().push_back((step, start));
+            queues.entry(Some(tenant)).or_default().push_back((step, start));
         }
     }
-    cx.take_turns(queues.into_values().collect(), |cx, queue| {
+    cx.take_turns(queues.into_iter().collect(), |cx, queue| {
         while cx.has_budget()
             && let Some((step, start)) = queue.pop_front()
         {

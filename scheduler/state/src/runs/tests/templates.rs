@@ -1,7 +1,7 @@
 //! Job templates. The default tenant is the parent.
 
 use berth_types::command::reply::Reply;
-use berth_types::command::{Command, PauseRequest, Submit, TenantInTree};
+use berth_types::command::{Command, DeleteScope, PauseRequest, Submit, TenantInTree};
 use berth_types::encoding::Bytes;
 use berth_types::fixtures::{test_job, test_task};
 use berth_types::id::{JobHandle, RequestId};
@@ -163,9 +163,9 @@ fn instances_follow_the_tenant_tree() {
     family.accept(children_of("acme", ["grandchild"]));
     assert!(family.instance("grandchild", "j").is_none());
     family.accept(start("new", "j", 1));
-    family.reject(Command::DeleteTenant { name: "new".into() }, "out of its parent");
+    family.reject(Command::delete_tenant("new", DeleteScope::IfEmpty), "out of its parent");
     family.accept(children_of("", ["new"]));
-    family.accept(Command::DeleteTenant { name: "new".into() });
+    family.accept(Command::delete_tenant("new", DeleteScope::IfEmpty));
     family.apply(template_with("{ except: [acme] }", "j", SCHEDULED));
     assert_eq!(family.versions("j"), [None, Some(2)]);
 }

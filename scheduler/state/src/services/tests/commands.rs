@@ -96,7 +96,8 @@ fn a_stopped_service_can_start_again_or_be_deleted() {
         world.cluster.execute(Command::DeleteJob { tenant: "default".into(), job: "web".into() }),
         Reply::Done
     );
-    assert_eq!(world.cluster.state.state_memory_used(), 0);
+    let usage = world.cluster.state.tables.usage_weeks().len() as u64 * crate::store::USAGE_WEEK_BYTES;
+    assert_eq!(world.cluster.state.state_memory_used(), usage);
 }
 
 #[test]

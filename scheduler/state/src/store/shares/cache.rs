@@ -69,6 +69,11 @@ impl<K: Ord + Copy> FairCache<K> {
         self.tally.held(tenant)
     }
 
+    /// Returns the lowest key among a tenant's own entries.
+    pub(crate) fn first_of(&self, tenant: TenantHandle) -> Option<K> {
+        self.entries.get(&Some(tenant))?.keys().next().copied()
+    }
+
     /// Returns the entry to evict, if the total weight exceeds `capacity`.
     pub(crate) fn victim(&self, capacity: u64) -> Option<K> {
         self.candidates(capacity).next()

@@ -18,6 +18,9 @@ pub(crate) struct Ledger {
     pub(crate) tokens: Tally,
     pub(crate) volumes: Tally,
     pub(crate) service_names: Tally,
+    pub(crate) descendants: Tally,
+    /// The weight of the work items that create records.
+    pub(crate) queued_requests: Tally,
     /// The size of all node records, in bytes.
     pub(crate) node_bytes: u64,
     /// Finished runs that have not been compacted, in bytes. The key is `(failed, end time, run)`.
@@ -46,6 +49,8 @@ impl Ledger {
             &mut self.tokens,
             &mut self.volumes,
             &mut self.service_names,
+            &mut self.descendants,
+            &mut self.queued_requests,
         ] {
             tally.regroup(quotas);
         }

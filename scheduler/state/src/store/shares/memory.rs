@@ -6,7 +6,8 @@ use berth_types::command::RecoveredAttempt;
 use berth_types::encoding::stored::footprint;
 use berth_types::model::{
     AuditRecord, ControlAttempt, ControlSubject, Dataset, DatasetRevision, ImagePins, Interval, Job,
-    JobVersion, LatestJoin, Materialization, NodeFacts, Outcome, Secret, Semaphore, SpecRecord, TriggerEvent,
+    JobVersion, LatestJoin, Materialization, NodeFacts, Outcome, Secret, Semaphore, SpecRecord, Tenant,
+    TriggerEvent,
 };
 use berth_types::time::business::BusinessCalendar;
 
@@ -16,6 +17,8 @@ pub(crate) const SERVICE_BYTES: u64 = 2048;
 pub(crate) const INSTANCE_BYTES: u64 = 96;
 /// The size of an attempt's health record, with the longest message.
 pub(crate) const HEALTH_BYTES: u64 = 384;
+/// The size of a tenant's usage of one resource in one week.
+pub(crate) const USAGE_WEEK_BYTES: u64 = 208;
 
 /// A record that counts toward a share by its size.
 pub(crate) trait Memory {
@@ -32,6 +35,12 @@ impl Memory for Job {
             + footprint(&self.past_schedules)
             + footprint(&self.author)
             + footprint(&self.source)
+    }
+}
+
+impl Memory for Tenant {
+    fn memory(&self) -> u64 {
+        1024 + footprint(&self.limit) + footprint(&self.policy) + footprint(&self.notify)
     }
 }
 

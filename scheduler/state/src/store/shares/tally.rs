@@ -3,6 +3,7 @@
 //! The rule is the dynamic threshold of Choudhury and Hahne (1998) for shared packet buffers: a tenant may hold a
 //! multiple of what is still free. It needs no configuration per tenant and always leaves something for a newcomer.
 
+pub(crate) use berth_shares::CHILD_FACTOR;
 use berth_types::id::TenantHandle;
 use imbl::OrdMap;
 
@@ -11,8 +12,6 @@ use crate::store::quota_tree::QuotaTree;
 
 /// A top-level tenant may hold as much as remains free, which is half of a resource that nobody else uses.
 const TOP_FACTOR: u64 = 1;
-/// A child may hold three times what its parent could still add, which is three quarters of the parent's share.
-pub(crate) const CHILD_FACTOR: u64 = 3;
 
 /// A tenant, or `None` for the operators.
 pub(crate) type Holder = Option<TenantHandle>;

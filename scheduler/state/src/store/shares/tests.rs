@@ -170,7 +170,7 @@ fn deleting_returns_the_share() {
     for (tenant, number) in cluster.fill(SharedResource::Memory, new_job) {
         cluster.accepts(Command::DeleteJob { tenant: tenant.into(), job: format!("j{number}") });
     }
-    assert_eq!(SharedResource::ALL.map(|resource| cluster.held("evil", resource)), [0; 7]);
+    assert_eq!(SharedResource::ALL.map(|resource| cluster.held("evil", resource)), [0; 8]);
 }
 
 #[test]

@@ -23,14 +23,14 @@ const COMMAND_EVALUATIONS_MAX: u64 = 4 * EVALUATIONS_MAX;
 pub fn intervals(state: &State, calendar: &mut dyn Calendar) -> Vec<RunInterval> {
     let runs = state.index().runs_without_interval().iter().copied();
     let runs = runs.filter(|run| store::has_memory(state, state.job(state.run(*run).job).tenant));
-    let tenants = shortest_first(runs, |run| state.owner_of_run(run));
+    let turns = shortest_first(state, runs, |run| state.owner_of_run(run));
     let mut intervals = Vec::new();
     let mut times = 0;
     let mut spent: u64 = 0;
-    for (served, runs) in tenants.iter().enumerate() {
-        let until = intervals.len() + (RUNS_MAX - intervals.len()).div_ceil(tenants.len() - served);
+    for turn in turns {
+        let until = intervals.len() + (RUNS_MAX - intervals.len()).div_ceil(turn.parts_left);
         let limit = (spent + EVALUATIONS_MAX).min(COMMAND_EVALUATIONS_MAX);
-        for &run in runs {
+        for run in turn.items {
             if intervals.len() >= until || times >= Interval::TIMES_MAX || spent >= limit {
                 break;
             }

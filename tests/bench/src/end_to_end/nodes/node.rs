@@ -140,7 +140,10 @@ impl Node {
                         self.observed.term.store(fence.term, Ordering::Relaxed);
                         self.observed.epoch.store(fence.epoch.0, Ordering::Relaxed);
                     }
-                    Output::Contact(_) | Output::StartChecks(_) | Output::StopChecks(_) => {}
+                    Output::Contact(_)
+                    | Output::StartChecks(_)
+                    | Output::StopChecks(_)
+                    | Output::EraseFiles(_) => {}
                     Output::Effect(effect) => effects.push(effect),
                 }
             }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use berth_state::testing::lake::{HOURS, data_job, with_data};
 use berth_types::command::{
-    Command, IdentityChange, ReencryptedValue, ResolvedData, RetentionUpdate, Submit, TokenSpec, UpdateMask,
+    Command, DeleteScope, IdentityChange, ReencryptedValue, ResolvedData, RetentionUpdate, Submit, TokenSpec,
+    UpdateMask,
 };
 use berth_types::encoding::{Bytes, hash, level};
 use berth_types::fixtures::{every, test_job, test_task};
@@ -177,7 +178,7 @@ fn administration() -> [Vec<Command>; 3] {
             Command::TestChannel { channel: "ops".to_owned(), tenant: tenant() },
         ],
         vec![
-            Command::DeleteTenant { name: name() },
+            Command::delete_tenant(&name(), DeleteScope::IfEmpty),
             Command::DeleteSemaphore { tenant: tenant(), name: name() },
             Command::RevokeToken { tenant: tenant(), name: name(), keep_created: false },
             Command::DeleteSecret { tenant: tenant(), name: name() },

@@ -1,8 +1,10 @@
 //! One tenant's backlog of work items, timers or schedules does not delay another tenant's.
 
+use berth_types::command::TenantInTree;
 use berth_types::job_spec::{Calendar, CatchUp, Missed, Recurrence, ScheduleOwner};
 
 use super::*;
+use crate::store::Change;
 use crate::triggers::due;
 
 fn good(spec: JobSpec) -> JobSpec {
@@ -58,6 +60,27 @@ fn timer_overtakes_another_tenants_older_timers() {
     metered.cluster.sleep(MINUTE);
     metered.execute(Command::Advance);
     assert_eq!((metered.cluster.result_of(run), metered.is_busy()), (Some(EndReason::TimedOut), true));
+}
+
+#[test]
+fn children_divide_their_parents_part_of_the_budget() {
+    let mut cluster = Metered::new().cluster;
+    let children = ["evil--a", "evil--b", "evil--b--c"].map(TenantInTree::new);
+    assert_eq!(cluster.execute(Command::replace_tenants(children.into(), false)), Reply::Done);
+    cluster.state.limits.transitions = 8_000;
+
+    let tenants = ["good", "evil--a", "evil--b", "evil--b--c"].map(|name| cluster.state.tenant_named(name));
+    let mut spent = [0; 4];
+    let mut cx = Change::new(&mut cluster.state, EntryId { term: 1, index: 9 }, String::new());
+    cx.take_turns(tenants.into_iter().zip(0..).collect(), |cx, queue: &mut usize| {
+        while cx.has_budget() {
+            cx.spend_saturating(1);
+            spent[*queue] += 1;
+        }
+        false
+    });
+
+    assert_eq!(spent, [4_000, 2_000, 1_000, 1_000]);
 }
 
 /// A calendar in which each search for the tenant `evil` takes as many evaluations as a search can.

@@ -1,0 +1,109 @@
+//! Removes the containers of erased tenants from the engine, and the images that no other tenant has pulled.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use berth_types::assignment::TenantKey;
+use futures_util::future::BoxFuture;
+
+use super::ownership::{self, Owners};
+use super::{EngineHandle, Shared, container, engine};
+use crate::executor::Eraser;
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("cannot reach the Docker engine; start it, or delete {} if it has been uninstalled", .0.display())]
+    Unreachable(PathBuf),
+    #[error(transparent)]
+    Engine(#[from] engine::Error),
+    #[error("cannot update the records of pulled images: {0}")]
+    Records(#[from] io::Error),
+}
+
+impl Eraser for EngineHandle {
+    fn erase(&self, tenants: BTreeSet<TenantKey>) -> BoxFuture<'static, Result<(), String>> {
+        let shared = Arc::clone(&self.shared);
+        let erased: BTreeSet<String> = tenants.iter().map(TenantKey::to_string).collect();
+        Box::pin(async move { erase(&shared, &erased).await.map_err(|error| error.to_string()) })
+    }
+}
+
+async fn erase(shared: &Shared, erased: &BTreeSet<String>) -> Result<(), Error> {
+    if let Some(records) = &shared.config.images.dir {
+        // The image of every container is recorded, so a node without records has never used an engine.
+        if !records.try_exists()? {
+            return Ok(());
+        }
+        shared.engine.client().map_err(|_| Error::Unreachable(records.clone()))?;
+    }
+
+    Box::pin(remove_containers(shared, erased)).await?;
+    Box::pin(remove_images(shared, erased)).await?;
+    ownership::restore_ownership(&shared.engine, &shared.config.trash, Owners::All).await;
+    Ok(())
+}
+
+async fn remove_containers(shared: &Shared, erased: &BTreeSet<String>) -> Result<(), Error> {
+    for listed in shared.engine.list(&container::agent_labels(&shared.config)).await? {
+        let owner = listed.labels.as_ref().and_then(|labels| labels.get(container::OWNER_LABEL));
+        if owner.is_some_and(|owner| erased.contains(owner))
+            && let Some(name) = container::listed_name(&listed)
+        {
+            shared.engine.remove(&name).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn remove_images(shared: &Shared, erased: &BTreeSet<String>) -> Result<(), Error> {
+    let records = shared.config.images.records()?;
+
+    // Removing the last tag of an image also removes it for a tenant that has pulled it by its digest.
+    let mut needed = BTreeSet::new();
+    for (_, pulled) in &records {
+        if !pulled.tenants.is_subset(erased) {
+            needed.insert(pulled.id.clone());
+        }
+    }
+
+    for (name, pulled) in records {
+        let is_unused = pulled.is_removable && !needed.contains(&pulled.id);
+        let is_gone = is_unused && remove_image(shared, &name, &pulled.id).await?;
+        update_record(shared, &name, erased, is_gone)?;
+    }
+    Ok(())
+}
+
+/// Returns false if the image stays, because somebody else's container or image depends on it.
+async fn remove_image(shared: &Shared, name: &str, id: &str) -> Result<bool, Error> {
+    // The operator may have given the name to another image.
+    let current_id = shared.engine.image(name).await?.and_then(|image| image.id);
+    if current_id.as_deref() != Some(id) {
+        return Ok(true);
+    }
+
+    match shared.engine.remove_image(name).await {
+        Ok(()) => Ok(true),
+        Err(engine::Error::Refused { status: 409, .. }) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn update_record(shared: &Shared, name: &str, erased: &BTreeSet<String>, is_gone: bool) -> io::Result<()> {
+    let images = &shared.config.images;
+    let _records = shared.pulls.records.lock();
+
+    // Another tenant may have pulled the image in the meantime.
+    let Some(mut pulled) = images.pulled(name) else { return Ok(()) };
+    if is_gone && pulled.tenants.is_subset(erased) {
+        return images.remove_record(name);
+    }
+    if pulled.tenants.is_disjoint(erased) {
+        return Ok(());
+    }
+
+    pulled.tenants.retain(|tenant| !erased.contains(tenant));
+    images.write_record(name, &pulled)
+}

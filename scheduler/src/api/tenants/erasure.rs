@@ -1,0 +1,154 @@
+//! Deletes and erases tenants, reports the progress, and releases their names (ADR 193).
+//!
+//! A deleted tenant is in no token's scope, so access is decided by its place in the tree of tenants.
+
+use berth_proto::convert::status::from_rejection;
+use berth_proto::convert::tenant::contents_to_proto;
+use berth_proto::time;
+use berth_proto::v1::{self, ErasureState, ErrorCode};
+use berth_state::State;
+use berth_types::command::{Command, DeleteScope};
+use berth_types::id::{TenantHandle, TenantId};
+use berth_types::model::{DataHost, TenantContents};
+use tonic::Status;
+
+use crate::api::authorize::Authorized;
+use crate::api::{allowed_tenants, error_status, failed, invalid, pagination, parse_idempotency_key};
+
+pub(super) async fn delete(
+    admitted: &Authorized<'_>,
+    request: v1::DeleteTenantRequest,
+) -> Result<v1::DeleteTenantReply, Status> {
+    let admin = admitted.delegated_admin()?;
+    let key = parse_idempotency_key(&request.idempotency_key)?;
+
+    let command = Command::DeleteTenant { name: request.name, scope: DeleteScope::IfEmpty, id: None, admin };
+    let (index, _) = admitted.write(key, command).await?;
+    Ok(v1::DeleteTenantReply { index })
+}
+
+pub(super) async fn erase(
+    admitted: &Authorized<'_>,
+    request: v1::EraseTenantRequest,
+) -> Result<v1::EraseTenantReply, Status> {
+    let admin = admitted.delegated_admin()?;
+    let key = parse_idempotency_key(&request.idempotency_key)?;
+    let scope = if request.subtree { DeleteScope::Subtree } else { DeleteScope::Tenant };
+    let id: Option<TenantId> = match request.id.as_str() {
+        "" => None,
+        text => Some(text.parse().map_err(|_| invalid("id", "must be a tenant ID of 16 hex digits"))?),
+    };
+
+    let view = admitted.read(false).await?;
+    let tenants = view.state.tenants_to_delete(&request.name, scope, id, admin.as_deref());
+    let reply = preview(&view.state, &tenants.map_err(|rejection| failed(&from_rejection(&rejection)))?);
+    if request.dry_run {
+        return Ok(reply);
+    }
+
+    let (index, _) =
+        admitted.write(key, Command::DeleteTenant { name: request.name, scope, id, admin }).await?;
+    Ok(v1::EraseTenantReply { index, ..reply })
+}
+
+pub(super) async fn get(
+    admitted: &Authorized<'_>,
+    request: v1::GetErasureRequest,
+) -> Result<v1::GetErasureReply, Status> {
+    let view = admitted.read(request.stale_ok).await?;
+    let state = &view.state;
+    let top = allowed_tenants(admitted.scope(), state)?.0;
+
+    let visible =
+        state.last_deleted(&request.name).filter(|tenant| state.index().quotas.is_within(*tenant, top));
+    let Some(tenant) = visible else {
+        let message = format!("no erasure of tenant `{}` found", request.name);
+        return Err(error_status(ErrorCode::UnknownTenant, message));
+    };
+
+    Ok(v1::GetErasureReply {
+        erasure: Some(progress(admitted, state, tenant)),
+        as_of_index: view.applied.index,
+    })
+}
+
+pub(super) async fn list(
+    admitted: &Authorized<'_>,
+    request: v1::ListErasuresRequest,
+) -> Result<v1::ListErasuresReply, Status> {
+    let first = TenantHandle(pagination::parse_token(&request.page_token)?.unwrap_or(0));
+    let view = admitted.read(request.stale_ok).await?;
+    let state = &view.state;
+    let top = allowed_tenants(admitted.scope(), state)?.0;
+
+    let deleted = state.tables().tenants().range(first..).filter(|(_, tenant)| tenant.is_deleted());
+    let (erasures, next_page_token) = pagination::paginate(
+        deleted.map(|(handle, _)| *handle).filter(|tenant| state.index().quotas.is_within(*tenant, top)),
+        pagination::size(request.page_size),
+        |tenant| progress(admitted, state, *tenant),
+        |tenant| tenant.0.to_string(),
+    );
+    Ok(v1::ListErasuresReply { erasures, next_page_token, as_of_index: view.applied.index })
+}
+
+pub(super) async fn release_name(
+    admitted: &Authorized<'_>,
+    request: v1::ReleaseTenantNameRequest,
+) -> Result<v1::ReleaseTenantNameReply, Status> {
+    let key = parse_idempotency_key(&request.idempotency_key)?;
+    let warning = format!(
+        "a new tenant named `{}` gets whatever is granted to that name by node policies, host paths, the rules in \
+         `server.sso.groups` and external stores; remove the name there before you reuse it",
+        request.name
+    );
+
+    let (index, _) = admitted.write(key, Command::ReleaseTenantName { name: request.name }).await?;
+    Ok(v1::ReleaseTenantNameReply { index, warning })
+}
+
+/// Describes what erasing these tenants deletes. The first is the root.
+fn preview(state: &State, tenants: &[TenantHandle]) -> v1::EraseTenantReply {
+    v1::EraseTenantReply {
+        index: 0,
+        id: tenants.first().map(|root| state.tenant(*root).id.to_string()).unwrap_or_default(),
+        tenants: tenants.iter().map(|tenant| state.tenant(*tenant).name.clone()).collect(),
+        contents: Some(total_contents(state, tenants)),
+    }
+}
+
+fn progress(admitted: &Authorized<'_>, state: &State, handle: TenantHandle) -> v1::ErasureView {
+    let tenant = state.tenant(handle);
+    let pending_nodes: Vec<String> = state.nodes_yet_to_erase(handle).map(|node| node.name.clone()).collect();
+    let mut pending_servers = admitted.server.log.members();
+    pending_servers.retain(|member| !state.has_erased(DataHost::Server(*member), handle));
+
+    let mut remaining = v1::TenantContents::default();
+    let phase = if tenant.erasure_number().is_none() {
+        remaining = total_contents(state, &state.deleted_subtree(handle));
+        ErasureState::DeletingRecords
+    } else if pending_nodes.is_empty() && pending_servers.is_empty() {
+        ErasureState::Complete
+    } else {
+        ErasureState::DeletingFiles
+    };
+
+    v1::ErasureView {
+        name: tenant.name.clone(),
+        id: tenant.id.to_string(),
+        parent: tenant.parent.map(|parent| state.tenant(parent).name.clone()).unwrap_or_default(),
+        requested_at: tenant.deletion.map(|deletion| time::timestamp(deletion.at.0)),
+        state: phase.into(),
+        remaining: Some(remaining),
+        pending_nodes,
+        pending_servers,
+        name_reserved: tenant.holds_name(),
+    }
+}
+
+fn total_contents(state: &State, tenants: &[TenantHandle]) -> v1::TenantContents {
+    let mut total = TenantContents::default();
+    for tenant in tenants {
+        total.add(&state.tenant_contents(*tenant));
+    }
+    contents_to_proto(&total)
+}

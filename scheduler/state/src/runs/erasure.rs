@@ -1,0 +1,117 @@
+//! Stops and removes the jobs, runs, volumes and semaphores of a deleted tenant, for `apply/erasure.rs`.
+
+use berth_types::id::{AttemptHandle, JobHandle, TenantHandle};
+use berth_types::model::{FileLocation, Timer};
+
+use super::job::control::{purge_deleted_job, remove_job};
+use super::job::disable_job;
+use super::retention::{compact_run, delete_summary};
+use super::tables;
+use super::task::lose_attempt;
+use super::volumes::remove_volume;
+use crate::store::Change;
+use crate::{Index, cluster, hooks};
+
+impl Index {
+    /// Iterates over a tenant's jobs, including the deleted ones that still have a record.
+    pub(crate) fn job_records_of(&self, tenant: TenantHandle) -> impl Iterator<Item = JobHandle> {
+        self.job_records().range((tenant, JobHandle(0))..=(tenant, JobHandle(u64::MAX))).map(|(_, job)| *job)
+    }
+
+    /// Returns the first of [`Index::job_records_of`] that is not before `from`.
+    pub(crate) fn next_job_record(&self, tenant: TenantHandle, from: JobHandle) -> Option<JobHandle> {
+        let &(owner, job) = self.job_records().get_next(&(tenant, from))?;
+        (owner == tenant).then_some(job)
+    }
+}
+
+/// Stops a job and kills its runs. Returns true if it had no unfinished runs.
+pub(crate) fn stop_for_erasure(cx: &mut Change<'_>, handle: JobHandle) -> bool {
+    let job = cx.state.job(handle);
+    let is_idle = cx.state.index.active_runs_of(handle).next().is_none();
+
+    if job.enabled || (!is_idle && job.stopping.is_none()) {
+        disable_job(cx, handle);
+        // Stopping a job searches for its backfills.
+        cx.spend_on_reads(cx.state.tables.batches().len());
+    }
+    is_idle
+}
+
+/// Gives up a tenant's killed attempts on disconnected nodes while the budget lasts, but at least one. Nothing replaces them,
+/// so their disconnect timeouts do not matter. Their nodes stop them when they return.
+pub(crate) fn abandon_killed_attempts(cx: &mut Change<'_>, tenant: TenantHandle) {
+    let state = &*cx.state;
+    let mut attempts: Vec<AttemptHandle> =
+        state.index.disconnected().iter().flat_map(|node| state.index.attempts_on(*node)).collect();
+    let reads = attempts.len();
+    attempts.retain(|&attempt| {
+        state.is_killed(attempt) && state.tenant_of_step(state.step_of_attempt(attempt)) == tenant
+    });
+
+    for attempt in attempts {
+        // A replaced node is removed with its last attempt.
+        let node = cx.state.attempt(attempt).node;
+        if !cx.state.node(node).owns_name() {
+            cx.arm(cx.now, Timer::Evacuate(node));
+        }
+
+        lose_attempt(cx, attempt);
+        if !cx.try_spend() {
+            break;
+        }
+    }
+    cx.spend_on_reads(reads);
+}
+
+/// Removes one of a deleted tenant's volumes. Returns false if it has none.
+pub(crate) fn erase_volume(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
+    let first = cx.state.tables.volumes().range(cluster::keys_of(tenant)).next();
+    let Some((key, files)) = first.map(|(key, volume)| (key.clone(), volume.files.clone())) else {
+        return false;
+    };
+
+    if let FileLocation::Node(node) = files {
+        remove_volume(cx, &key, node);
+    } else {
+        tables::volumes::remove(cx.state, &key);
+    }
+    true
+}
+
+/// Deletes the first job of a tenant that has no volumes, or removes one of that job's runs. Returns false if there is no job,
+/// or if it has a run that is unfinished or that a timer is still removing.
+pub(crate) fn erase_job_record(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
+    let index = &cx.state.index;
+    let Some(job) = index.job_records_of(tenant).next() else { return false };
+    if index.active_runs_of(job).chain(index.compacting_runs_of(job)).next().is_some() {
+        return false;
+    }
+
+    let summary = index.summaries_of(job).next();
+    let run = index.runs_of(job).next();
+    if !cx.state.job(job).deleted {
+        hooks::deleting_job(cx, job);
+        remove_job(cx, job);
+        cx.spend_on_reads(cx.state.tables.batches().len());
+    } else if let Some(id) = summary {
+        delete_summary(cx, id);
+    } else if let Some(run) = run {
+        compact_run(cx, run);
+    } else {
+        // Only a service's keys can still refer to the job.
+        hooks::release_service_data(cx, job);
+        purge_deleted_job(cx, job);
+    }
+    true
+}
+
+/// Removes one of a deleted tenant's semaphores. Returns false if it has none.
+pub(crate) fn erase_semaphore(cx: &mut Change<'_>, tenant: TenantHandle) -> bool {
+    let first =
+        cx.state.tables.semaphores().range(cluster::keys_of(tenant)).next().map(|(key, _)| key.clone());
+    let Some(key) = first else { return false };
+
+    tables::semaphores::remove(cx.state, &key);
+    true
+}
