@@ -296,6 +296,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         run_dirs,
         quotas: Arc::new(Mutex::new(quotas)),
         erasers,
+        run_dirs_erasure: Arc::default(),
         upload_channel,
         server_file: ServerFile::spawn(config.keys.as_deref().map(Credentials::dir), tasks),
         renewer: Renewer::new(config.keys.clone(), &deps.registry),

@@ -21,6 +21,8 @@ EXTRACTOR = Path(__file__).with_name("extract.py").read_text()
 
 
 def tenant_of(customer: str) -> str:
+    # `customer` must be a unique ID from your own database, never a name that a user chooses. `apply_tenant`
+    # also updates, so two sign-ups with the same value would share a tenant.
     return f"{PARENT}--{customer}"
 
 
@@ -62,7 +64,7 @@ def invoice(client: berth.Client) -> None:
 
 def erase(client: berth.Client, customer: str) -> None:
     client.erase_tenant(tenant_of(customer))
-    client.wait_for_erasure(tenant_of(customer))
+    client.wait_for_erasure(tenant_of(customer), timeout=600)
     print(f"{customer} is erased")
 
 
@@ -72,7 +74,7 @@ def main() -> None:
     subparsers = parser.add_subparsers(dest="action", required=True)
     commands = {name: subparsers.add_parser(name) for name in actions}
     for name in ["sign-up", "extract", "erase"]:
-        commands[name].add_argument("customer")
+        commands[name].add_argument("customer", help="the unique ID of the customer")
     commands["sign-up"].add_argument("plan", choices=PLANS)
     commands["extract"].add_argument("pages", help="a directory of HTML files")
 
@@ -83,6 +85,8 @@ def main() -> None:
             action(client, **arguments)
     except berth.Error as error:
         sys.exit(f"error: {error}")
+    except TimeoutError:
+        sys.exit("error: the erasure continues; `berth tenant erasures` shows what it waits for")
 
 
 if __name__ == "__main__":

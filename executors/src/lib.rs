@@ -29,6 +29,6 @@ pub mod policy;
 pub mod runtimes;
 pub mod secrets;
 mod staging;
-mod volumes;
+pub mod volumes;
 
 pub use staging::upload_dir;

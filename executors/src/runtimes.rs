@@ -41,7 +41,7 @@ pub struct Runtimes {
     config: Config,
     sink: EventSink,
     sandbox: ExecExecutor,
-    /// `None` if the node neither accepts containers nor has any.
+    /// `None` if the node neither accepts containers nor has ever used an engine.
     engine: Option<DockerExecutor>,
     resolver: Option<Resolver>,
     /// The attempts that were passed to `engine`, until they are removed.
@@ -54,11 +54,17 @@ impl Runtimes {
     /// Probes the runtimes and starts their threads. Dropping the executor leaves its tasks running.
     pub fn new(config: Config, sink: EventSink) -> Runtimes {
         let sandbox = ExecExecutor::new(config.sandbox.clone(), sink.clone());
-        let engine = config
-            .kinds
-            .contains(&Kind::Container)
+
+        // The images of a node that no longer accepts containers must still be collected and erased.
+        let accepts_containers = config.kinds.contains(&Kind::Container);
+        let has_used_engine = config.engine.images.dir.as_deref().is_some_and(Path::exists);
+        let engine = (accepts_containers || has_used_engine)
             .then(|| DockerExecutor::new(config.engine.clone(), sink.clone()));
-        let resolver = engine.as_ref().map(|engine| Resolver::new(&config, &sandbox, engine.handle()));
+        let resolver = match &engine {
+            Some(engine) if accepts_containers => Some(Resolver::new(&config, &sandbox, engine.handle())),
+            Some(_) | None => None,
+        };
+
         Runtimes {
             config,
             sink,

@@ -48,6 +48,20 @@ pub(crate) fn open(
     }
 }
 
+/// Checks that deleting a volume's directory would delete its files.
+///
+/// # Errors
+/// Fails if an operator has moved them elsewhere and left a symlink, which deletions never follow.
+pub fn check_deletable(dir: &Path) -> io::Result<()> {
+    for path in [dir.to_owned(), dir.join(FILES)] {
+        if path.is_symlink() {
+            let message = format!("{} is a symlink; delete its target, and then the link", path.display());
+            return Err(io::Error::other(message));
+        }
+    }
+    Ok(())
+}
+
 /// Several tasks may create a volume at once. The first decides its owner, on which their mounts depend.
 fn create(root: &Path, dir: &Path, launch: &Launch, image_user: Option<Owner>) -> io::Result<()> {
     let parent = dir.parent().unwrap_or(root);

@@ -25,10 +25,10 @@ mod rejections;
 mod relayed;
 pub(crate) mod rotation;
 pub mod sso;
+mod tenant_tree;
 mod token_use;
 pub mod vault;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_state::State;
@@ -41,7 +41,7 @@ pub use epoch::{EpochLayer, EpochService};
 pub(crate) use grant::check_role;
 pub use grant::{Grant, authorize};
 pub use identify::{AllowAll, AuthError, Authenticator, Identify};
-pub(crate) use identify::{check_token, find_valid_token, keep_state_fresh};
+pub(crate) use identify::{check_token, keep_state_fresh};
 pub use leader_proxy::{LeaderProxy, LeaderProxyLayer};
 pub use listener::Peer;
 pub use methods::METHODS;
@@ -50,6 +50,7 @@ pub use middleware::{Access, AccessLayer, AccessService};
 pub(crate) use middleware::{PUBLIC_MESSAGE_BYTES_MAX, PublicCaller};
 pub use rejections::Rejections;
 pub(crate) use relayed::Source;
+pub use tenant_tree::TenantTree;
 pub use token_use::TokenUse;
 
 /// The subdirectory of the data directory that holds TLS certificates and keys.
@@ -115,35 +116,38 @@ pub enum Scope {
     /// A single tenant.
     Tenant(String),
     /// A tenant and its descendants.
-    Tree(String, Arc<BTreeSet<String>>),
+    Tree(String, Arc<TenantTree>),
 }
 
 impl Scope {
     /// Returns the scope of a token that belongs to this tenant, or of a cluster-wide token for `None`.
     pub(crate) fn of(state: &State, tenant: Option<TenantHandle>) -> Scope {
         let Some(tenant) = tenant else { return Scope::Everything };
-        let name = |tenant| state.tenant(tenant).name.clone();
-        let descendants: BTreeSet<String> = state.index().quotas.subtree(tenant).skip(1).map(name).collect();
-        if descendants.is_empty() {
-            Scope::Tenant(name(tenant))
+        let name = state.tenant(tenant).name.clone();
+        if state.index().quotas.children(tenant).next().is_none() {
+            Scope::Tenant(name)
         } else {
-            Scope::Tree(name(tenant), Arc::new(descendants))
+            Scope::Tree(name, Arc::new(TenantTree::of(state)))
         }
     }
 
     /// Returns the name of the topmost tenant in the scope, or `None` for [`Scope::Everything`].
     pub(crate) fn top(&self) -> Option<&str> {
-        self.names().next()
+        match self {
+            Scope::Everything => None,
+            Scope::Tenant(top) | Scope::Tree(top, _) => Some(top.as_str()),
+        }
     }
 
     /// Returns the names of the tenants in the scope, topmost first. Empty for [`Scope::Everything`].
-    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        let (top, descendants) = match self {
-            Scope::Everything => (None, None),
-            Scope::Tenant(top) => (Some(top), None),
-            Scope::Tree(top, descendants) => (Some(top), Some(descendants.iter())),
+    pub(crate) fn names<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a str> {
+        let descendants = match self {
+            Scope::Everything | Scope::Tenant(_) => Vec::new(),
+            Scope::Tree(top, tree) => tree.descendants(top),
         };
-        top.into_iter().chain(descendants.into_iter().flatten()).map(String::as_str)
+
+        let records = descendants.into_iter().filter_map(move |tenant| state.tables().tenants().get(&tenant));
+        self.top().into_iter().chain(records.map(|tenant| tenant.name.as_str()))
     }
 
     /// Whether the scope includes the tenant with this name.
@@ -151,7 +155,7 @@ impl Scope {
         match self {
             Scope::Everything => true,
             Scope::Tenant(own) => own == tenant,
-            Scope::Tree(top, descendants) => top == tenant || descendants.contains(tenant),
+            Scope::Tree(top, tree) => tree.is_within(tenant, top),
         }
     }
 }

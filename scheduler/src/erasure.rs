@@ -7,15 +7,18 @@ use std::time::Duration;
 use berth_proto::v1::ErrorDetail;
 use berth_types::command::Command;
 use berth_types::model::DataHost;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::blobs::BlobStore;
 use crate::logs::TaskLogs;
 use crate::raft_log::{Deadlines, Log, Request};
 
-/// The pause between two passes. A pass covers all erasures so far, so tenants cannot cause more passes than that.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The sustained interval between passes. A pass covers all erasures so far, so tenants cannot cause more passes than that.
+const PASS_INTERVAL: Duration = Duration::from_secs(30);
+/// The number of passes that need not wait after a quiet period.
+const PASS_BURST: u32 = 10;
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -35,11 +38,12 @@ pub(crate) struct Eraser {
     /// The number of the last erasure that this process has carried out. It starts at 0, because an operator may have
     /// copied saved logs into the data directory while the server was stopped.
     erased: u64,
+    pace: Pace,
 }
 
 impl Eraser {
     pub(crate) fn new(log: Log, task_logs: TaskLogs, blobs: BlobStore) -> Eraser {
-        Eraser { log, task_logs, blobs, erased: 0 }
+        Eraser { log, task_logs, blobs, erased: 0, pace: Pace { refilled_at: Instant::now() } }
     }
 
     pub(crate) async fn run(mut self) {
@@ -56,6 +60,10 @@ impl Eraser {
     }
 
     async fn catch_up(&mut self) -> Result<(), Error> {
+        if self.erased < self.log.latest().state.last_erasure() {
+            sleep(self.pace.next_delay(Instant::now())).await;
+        }
+
         let through = self.log.latest().state.last_erasure();
         if self.erased < through {
             // A failure of one store must not keep data in the other.
@@ -75,5 +83,36 @@ impl Eraser {
         let request = Request { actor: format!("server {member}"), ..Request::from_leader(command) };
         let written = self.log.write(Deadlines::from_now(), request).await;
         written.map(drop).map_err(|detail| Error::Confirm(Box::new(detail)))
+    }
+}
+
+/// A token bucket that limits the rate of passes.
+#[derive(Debug)]
+struct Pace {
+    refilled_at: Instant,
+}
+
+impl Pace {
+    /// Takes a token, and returns how long to wait for it.
+    fn next_delay(&mut self, now: Instant) -> Duration {
+        self.refilled_at = self.refilled_at.max(now) + PASS_INTERVAL;
+        self.refilled_at.saturating_duration_since(now + PASS_INTERVAL * PASS_BURST)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passes_wait_only_after_a_burst() {
+        let now = Instant::now();
+        let mut pace = Pace { refilled_at: now };
+        for _ in 0..PASS_BURST {
+            assert_eq!(pace.next_delay(now), Duration::ZERO);
+        }
+
+        assert_eq!(pace.next_delay(now), PASS_INTERVAL);
+        assert_eq!(pace.next_delay(now + PASS_INTERVAL * 2), Duration::ZERO);
     }
 }

@@ -34,6 +34,6 @@ pub use builtin::Builtin;
 pub use config::{CONNECTIONS_PER_TENANT, Config, PortGrant};
 pub use control::{Client, Counters, ServiceCounters, Status, TaskCounters};
 pub use peer::ReadSerial;
-pub use server::{Error, Server, saved_table};
+pub use server::{Error, Server, remove_saved_table, saved_table};
 pub use source::Addresses;
 pub use table::{AttemptId, Endpoint, Instance, Peer, Port, Protocol, Service, Table, Task, TaskHealth};

@@ -23,7 +23,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use self::files::Saved;
-pub use self::files::saved_table;
+pub use self::files::{remove_saved_table, saved_table};
 use self::listeners::{ACCEPT_RETRY_DELAY, Listeners};
 use self::takeover::{Inheritance, Predecessor};
 use crate::builtin::Builtin;

@@ -1,20 +1,25 @@
 //! Deletes the files of erased tenants (`docs/adr/0193`).
 //!
-//! The name of each directory has its owner's [`TenantKey`]. It keeps that name until it is gone or in a trash, which
-//! is emptied as a whole, so an erasure can be interrupted anywhere and repeated.
+//! The name of each directory has its owner's [`TenantKey`]. It keeps that name until it is gone, even in a trash,
+//! so an erasure can be interrupted anywhere and repeated.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+use std::{io, thread};
 
 use berth_executors::executor::Eraser;
 use berth_executors::images::release_cache_entry;
+use berth_executors::volumes;
 use berth_shim::cache::lock_unused;
 use berth_shim::project::SPARE_COPIES_DIR;
 use berth_types::assignment::TenantKey;
 use berth_types::model::{Run, Volume};
+use nix::unistd::geteuid;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -25,10 +30,15 @@ use crate::disk::{TRASH, trash};
 use crate::journal::{LAYERS, UPLOADS, VENVS, VOLUMES};
 use crate::network::{HOSTS_DIR, PROXY_DIR};
 
+/// How long the other steps wait for the deletion of run directories, which then continues in the background.
+const RUN_DIRS_TIMEOUT: Duration = Duration::from_secs(20);
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("cannot delete files in {}: {source}", dir.display())]
     Files { dir: PathBuf, source: io::Error },
+    #[error("the deletion in {} has not finished; check that its file system responds", .0.display())]
+    Unfinished(PathBuf),
     #[error("{0}")]
     Executor(String),
     #[error("the service proxy has not dropped their routes yet")]
@@ -36,11 +46,16 @@ pub(crate) enum Error {
 }
 
 /// The deletion of the files of some tenants, whose attempts have been removed.
+#[derive(Clone)]
 pub(crate) struct FileErasure {
     pub(crate) tenants: BTreeSet<TenantKey>,
     pub(crate) data_dir: PathBuf,
     /// The parent of all run directories.
     pub(crate) run_dirs: PathBuf,
+    /// Held by the thread that deletes run directories, so that a hung mount blocks only one.
+    pub(crate) run_dirs_lock: Arc<Mutex<()>>,
+    /// True if the node runs a service proxy.
+    pub(crate) has_proxy: bool,
     pub(crate) erasers: Vec<Arc<dyn Eraser>>,
     /// Held by the periodic cleanup, which also empties the trash.
     pub(crate) cleanup_lock: Arc<Mutex<Option<DiskQuotas>>>,
@@ -52,13 +67,13 @@ impl FileErasure {
     pub(crate) fn run(&self) -> Result<(), Error> {
         let mut steps = Vec::new();
         for name in [UPLOADS, SPARE_COPIES_DIR, VENVS, HOSTS_DIR] {
-            steps.push(in_dir(&self.data_dir.join(name), |dir| self.discard_owned(dir, TenantKey::of_entry)));
+            steps.push(in_dir(&self.data_dir.join(name), |dir| self.discard_owned(dir)));
         }
-        steps.push(in_dir(&self.data_dir.join(VOLUMES), |dir| self.discard_owned(dir, volume_owner)));
+        steps.push(in_dir(&self.data_dir.join(VOLUMES), |dir| self.discard_volumes(dir)));
         steps.push(in_dir(&self.data_dir.join(LAYERS), |dir| self.discard_layers(dir)));
-        steps.push(in_dir(&self.run_dirs, |dir| self.discard_run_dirs(dir)));
+        steps.push(self.erase_run_dirs());
 
-        // This also gives the agent the files in the trash that belong to a container's users.
+        // The Docker eraser also chowns container-owned files in the trash, so it must run before the trash is emptied.
         for eraser in &self.erasers {
             let erasing = self.stop.run_until_cancelled(eraser.erase(self.tenants.clone()));
             let result = Handle::current()
@@ -68,8 +83,8 @@ impl FileErasure {
         }
 
         let _cleanup = self.cleanup_lock.blocking_lock();
-        steps.push(in_dir(&self.data_dir.join(TRASH), |dir| self.empty(dir)));
-        steps.push(self.check_routes());
+        steps.push(in_dir(&self.data_dir.join(TRASH), |dir| self.empty_trash(dir)));
+        steps.push(self.erase_routes());
         steps.into_iter().collect()
     }
 
@@ -77,31 +92,62 @@ impl FileErasure {
         owner.is_some_and(|owner| self.tenants.contains(&owner))
     }
 
-    fn discard_owned(&self, dir: &Path, owner_of: fn(&str) -> Option<TenantKey>) -> io::Result<()> {
-        for name in names_in(dir)? {
-            if self.is_erased(owner_of(&name)) {
+    fn discard_owned(&self, dir: &Path) -> io::Result<()> {
+        for_each_name(dir, |name| {
+            if self.is_erased(TenantKey::of_entry(name)) {
                 self.discard(&dir.join(name))?;
             }
-        }
-        Ok(())
+            Ok(())
+        })
+    }
+
+    fn discard_volumes(&self, dir: &Path) -> io::Result<()> {
+        for_each_name(dir, |name| {
+            if self.is_erased(volume_owner(name)) {
+                let volume = dir.join(name);
+                volumes::check_deletable(&volume)?;
+                self.discard(&volume)?;
+            }
+            Ok(())
+        })
     }
 
     fn discard_layers(&self, dir: &Path) -> io::Result<()> {
-        for name in names_in(dir)? {
+        for_each_name(dir, |name| {
             let entry = dir.join(name);
             if release_cache_entry(&entry, &self.tenants)? {
                 // Another tenant may have just found a public layer.
                 let _lock = lock_unused(&entry).ok_or(io::ErrorKind::ResourceBusy)?;
                 self.discard(&entry)?;
             }
-        }
-        Ok(())
+            Ok(())
+        })
+    }
+
+    /// Uses another thread, because a call to a shared file system may never return.
+    fn erase_run_dirs(&self) -> Result<(), Error> {
+        let unfinished = || Error::Unfinished(self.run_dirs.clone());
+        let lock = Arc::clone(&self.run_dirs_lock).try_lock_owned().map_err(|_| unfinished())?;
+
+        let erasure = self.clone();
+        let (sender, receiver) = sync_channel(1);
+        let work = move || {
+            let result = in_dir(&erasure.run_dirs, |dir| erasure.discard_run_dirs(dir));
+            drop(lock);
+            let _ = sender.send(result);
+        };
+        thread::Builder::new()
+            .name("erase-run-dirs".to_owned())
+            .spawn(work)
+            .map_err(|source| Error::Files { dir: self.run_dirs.clone(), source })?;
+
+        receiver.recv_timeout(RUN_DIRS_TIMEOUT).map_err(|_| unfinished())?
     }
 
     fn discard_run_dirs(&self, dir: &Path) -> io::Result<()> {
-        for name in names_in(dir)? {
-            if Run::id_of_dir(&name).is_none() || !self.is_erased(TenantKey::of_entry(&name)) {
-                continue;
+        let discarded = for_each_name(dir, |name| {
+            if Run::id_of_dir(name).is_none() || !self.is_erased(TenantKey::of_entry(name)) {
+                return Ok(());
             }
 
             // A shared directory is usually on another file system, and has a trash of its own.
@@ -109,12 +155,15 @@ impl FileErasure {
             if trash::discard(&path, &self.data_dir.join(TRASH)).is_err() {
                 with_trash(dir, |shared_trash| trash::discard(&path, shared_trash))??;
             }
-        }
+            Ok(())
+        });
 
-        if dir.join(run_dirs::TRASH).try_exists()? {
-            with_trash(dir, |shared_trash| self.empty(shared_trash))??;
+        // Only the agents that own the shared trash can fill it, and they empty it before they confirm.
+        let shared_trash = dir.join(run_dirs::TRASH);
+        if shared_trash.try_exists()? && shared_trash.symlink_metadata()?.uid() == geteuid().as_raw() {
+            with_trash(dir, |opened| self.empty_trash(opened))??;
         }
-        Ok(())
+        discarded
     }
 
     /// Moves an entry to the trash, or deletes it in place if the disk is full or the entry is on another one.
@@ -126,26 +175,54 @@ impl FileErasure {
             return fs::remove_file(entry);
         }
 
-        self.empty(entry)?;
-        fs::remove_dir(entry)
-    }
-
-    fn empty(&self, dir: &Path) -> io::Result<()> {
-        if trash::empty(dir, || self.stop.is_cancelled()).is_complete {
-            return File::open(dir)?.sync_all();
+        if !trash::empty(entry, || self.stop.is_cancelled()).is_complete {
+            return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
-        Err(io::ErrorKind::DirectoryNotEmpty.into())
+        match fs::remove_dir(entry) {
+            // A mount point stays, but it is empty.
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => File::open(entry)?.sync_all(),
+            removed => removed,
+        }
     }
 
-    /// The servers withdraw routes on a separate stream, and the proxy saves its table in the background.
-    fn check_routes(&self) -> Result<(), Error> {
+    /// Empties a trash. Only entries that are known to belong to other tenants may remain.
+    fn empty_trash(&self, dir: &Path) -> io::Result<()> {
+        if !trash::empty(dir, || self.stop.is_cancelled()).is_complete {
+            for name in names_in(dir)? {
+                let origin = trash::origin(&name);
+                let owners = [TenantKey::of_entry(origin), volume_owner(origin)];
+                if owners.iter().all(Option::is_none) || owners.into_iter().any(|owner| self.is_erased(owner))
+                {
+                    return Err(io::Error::other(format!("{name} is still in the trash")));
+                }
+            }
+        }
+
+        File::open(dir)?.sync_all()
+    }
+
+    /// The servers withdraw routes on a separate stream, and the proxy saves its table in the background. A table that
+    /// is unusable, or that no proxy maintains, is deleted.
+    fn erase_routes(&self) -> Result<(), Error> {
         let dir = self.data_dir.join(PROXY_DIR);
-        let table = berth_proxy::saved_table(&dir).map_err(|source| Error::Files { dir, source })?;
-        if table.tenants().iter().any(|tenant| self.is_erased(TenantKey::of_entry(tenant))) {
-            return Err(Error::Routes);
+        if self.has_proxy
+            && let Ok(table) = berth_proxy::saved_table(&dir)
+        {
+            let has_routes = table.tenants().iter().any(|tenant| self.is_erased(TenantKey::of_entry(tenant)));
+            return if has_routes { Err(Error::Routes) } else { Ok(()) };
         }
-        Ok(())
+
+        berth_proxy::remove_saved_table(&dir).map_err(|source| Error::Files { dir, source })
     }
+}
+
+/// Visits every entry of a directory, even after a failure. Returns the first error.
+fn for_each_name(dir: &Path, visit: impl Fn(&str) -> io::Result<()>) -> io::Result<()> {
+    let mut result = Ok(());
+    for name in names_in(dir)? {
+        result = result.and(visit(&name));
+    }
+    result
 }
 
 /// Calls `delete` if the directory exists, and makes its removals durable.
@@ -204,6 +281,8 @@ mod tests {
             tenants: [acme(1)].into(),
             data_dir: home.to_owned(),
             run_dirs: home.join("runs"),
+            run_dirs_lock: Arc::default(),
+            has_proxy: true,
             erasers: Vec::new(),
             cleanup_lock: Arc::default(),
             stop: CancellationToken::new(),
@@ -224,6 +303,69 @@ mod tests {
         assert!(erased.iter().all(|file| !file.exists()));
         assert!(kept.iter().all(|file| file.exists()));
         assert!(names_in(&home.path().join(TRASH)).unwrap().is_empty());
+    }
+
+    #[test]
+    fn only_the_trash_of_other_tenants_may_remain() {
+        let cases = [
+            (format!("{}.0", acme(1)), false),
+            (format!("{}.0", acme(2)), true),
+            (format!("acme.data.{}.1", TenantId(1)), false),
+            (format!("acme.data.{}.1", TenantId(2)), true),
+            ("unknown".to_owned(), false),
+        ];
+        for (name, may_remain) in cases {
+            let home = tempfile::tempdir().unwrap();
+            let trash_dir = home.path().join(TRASH);
+            fs::create_dir_all(home.path().join(&name).join("outer/inner")).unwrap();
+            trash::discard(&home.path().join(&name), &trash_dir).unwrap();
+
+            // Stop once only a former subdirectory is left.
+            let discarded = trash_dir.join(&names_in(&trash_dir).unwrap()[0]);
+            trash::empty(&trash_dir, || !discarded.exists());
+
+            let stuck = erasure(home.path());
+            stuck.stop.cancel();
+            assert_eq!(stuck.run().is_ok(), may_remain, "{name}");
+        }
+    }
+
+    #[test]
+    fn symlinked_volume_fails_the_erasure_until_the_link_is_gone() {
+        let home = tempfile::tempdir().unwrap();
+        let disk = tempfile::tempdir().unwrap();
+        let files = populate(home.path(), &acme(1));
+        let link = home.path().join(format!("volumes/acme.moved.{}.2/files", TenantId(1)));
+        fs::create_dir(link.parent().unwrap()).unwrap();
+        std::os::unix::fs::symlink(disk.path(), &link).unwrap();
+
+        assert!(erasure(home.path()).run().is_err());
+        assert!(files.iter().all(|file| !file.exists()));
+
+        fs::remove_file(link).unwrap();
+        erasure(home.path()).run().unwrap();
+    }
+
+    #[test]
+    fn hung_shared_directory_fails_the_erasure_but_the_rest_is_deleted() {
+        let home = tempfile::tempdir().unwrap();
+        let files = populate(home.path(), &acme(1));
+        let hung = erasure(home.path());
+        let _earlier_thread = hung.run_dirs_lock.try_lock().unwrap();
+
+        assert!(matches!(hung.run(), Err(Error::Unfinished(_))));
+        assert!(files.iter().all(|file| file.exists() == file.starts_with(&hung.run_dirs)));
+    }
+
+    #[test]
+    fn unusable_routing_table_is_deleted() {
+        let home = tempfile::tempdir().unwrap();
+        let table = home.path().join(PROXY_DIR).join("table.json");
+        fs::create_dir_all(table.parent().unwrap()).unwrap();
+        fs::write(&table, "{").unwrap();
+
+        erasure(home.path()).run().unwrap();
+        assert!(!table.exists());
     }
 
     #[test]

@@ -212,7 +212,12 @@ impl Disk for FsDisk {
     }
 
     fn remove(&mut self, dir: &str) -> io::Result<()> {
-        trash::discard(&self.root.join(dir), &self.root.join(TRASH))
+        let path = self.root.join(dir);
+        if path.starts_with(self.root.join(crate::journal::VOLUMES)) {
+            berth_executors::volumes::check_deletable(&path)?;
+        }
+
+        trash::discard(&path, &self.root.join(TRASH))
     }
 }
 

@@ -9,6 +9,11 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+/// Ends the original name in the name of a trash entry.
+const SEPARATOR: char = '~';
+/// The longest original name that leaves room for a number within `NAME_MAX`.
+const ORIGIN_BYTES_MAX: usize = 230;
+
 /// The result of [`empty`].
 #[derive(Debug, Default)]
 pub struct EmptyStats {
@@ -37,7 +42,15 @@ pub fn discard(dir: &Path, trash: &Path) -> io::Result<()> {
     create_trash_dir(trash)?;
 
     // Restarted services discard many directories of the same name.
-    move_to_free_name(dir, |number| trash.join(format!("{name}.{inode}.{number}")))
+    move_to_free_name(dir, |number| trash.join(format!("{name}{SEPARATOR}{inode}.{number}")))
+}
+
+/// Returns the name of the discarded directory that a trash entry is, or was a part of. It is empty if unknown.
+pub(crate) fn origin(entry: &str) -> &str {
+    match entry.rsplit_once(SEPARATOR) {
+        Some((name, _)) if name.len() <= ORIGIN_BYTES_MAX => name,
+        Some(_) | None => "",
+    }
 }
 
 /// Deletes the contents of the trash until `stop` returns true. Entries that cannot be deleted are left for
@@ -92,6 +105,8 @@ fn delete(
         *progress += 1;
         return Ok(());
     }
+
+    let origin = path.file_name().and_then(|name| name.to_str()).map_or("", origin);
     let mut first_error = None;
     for entry in chmod_and_list(path)? {
         if stop() {
@@ -101,7 +116,7 @@ fn delete(
         let done = if entry.file_type()?.is_dir() {
             move_to_free_name(&entry.path(), |_| {
                 *next_id += 1;
-                trash.join(format!("{next_id}"))
+                trash.join(format!("{origin}{SEPARATOR}{next_id}"))
             })
         } else {
             fs::remove_file(entry.path())

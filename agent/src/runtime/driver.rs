@@ -62,6 +62,8 @@ pub(super) struct Deps {
     /// The disk quota state. Locked for the duration of a cleanup, so cleanups never overlap.
     pub(super) quotas: Arc<Mutex<Option<DiskQuotas>>>,
     pub(super) erasers: Vec<Arc<dyn Eraser>>,
+    /// Locked while the run directories of erased tenants are being deleted.
+    pub(super) run_dirs_erasure: Arc<Mutex<()>>,
     pub(super) upload_channel: UploadChannel,
     pub(super) config: Config,
     pub(super) server_file: ServerFile,

@@ -6,7 +6,7 @@
 //! Nothing about an erasure is persisted. The leader repeats its request until it is confirmed, which also resumes
 //! the work after a crash, a failure, or the exit of the last attempt.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::assignment::TenantKey;
 use berth_types::id::{AttemptHandle, TenantId};
@@ -21,6 +21,9 @@ use crate::protocol::FromAgent;
 
 /// The pause after a failure grows by one second each time, up to this many.
 const RETRY_SECONDS_MAX: u64 = 60;
+/// The pause after a success is this many times its duration, so that a stream of erasures cannot keep a node busy.
+const PAUSE_FACTOR: u64 = 4;
+const PAUSE_MAX: Millis = Millis::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Erasures {
@@ -29,19 +32,29 @@ pub(super) struct Erasures {
     retry_at: BootTime,
 }
 
+impl Erasures {
+    fn retry_later(&mut self, error: &str, now: BootTime) {
+        tracing::warn!(error, "cannot erase the data of deleted tenants; will retry");
+        self.consecutive_failures += 1;
+        self.retry_at = now + Millis::from_secs(self.consecutive_failures.min(RETRY_SECONDS_MAX));
+    }
+}
+
 #[derive(Debug)]
 struct Erasure {
     tenants: BTreeSet<TenantKey>,
     through: u64,
     /// After a restore, `through` stands for other erasures, and the tenants may exist again.
     cluster_epoch: u64,
-    journal_error: Option<String>,
+    started: BootTime,
+    /// Why the request cannot be confirmed, even if the files of `tenants` are deleted.
+    error: Option<String>,
 }
 
 impl Supervisor {
     pub(super) fn erase(
         &mut self,
-        tenants: BTreeSet<TenantKey>,
+        mut tenants: BTreeSet<TenantKey>,
         through: u64,
         now: Now,
         out: &mut Vec<Output>,
@@ -50,8 +63,16 @@ impl Supervisor {
             return;
         }
 
-        let has_live_attempts = self.release_attempts_of(&tenants, now, out);
-        if has_live_attempts {
+        // A live attempt delays the confirmation, but not the deletion of other tenants' files.
+        let busy = self.release_attempts_of(&tenants, now, out);
+        tenants.retain(|tenant| !busy.contains_key(tenant));
+        let error = busy
+            .first_key_value()
+            .map(|(tenant, attempt)| format!("attempt {attempt} still uses the files of {}", tenant.name));
+        if tenants.is_empty()
+            && let Some(error) = &error
+        {
+            self.erasures.retry_later(error, now.boot);
             return;
         }
 
@@ -60,12 +81,12 @@ impl Supervisor {
         out.push(Output::Effect(Effect::PurgeJournal));
 
         let cluster_epoch = self.fence.cluster_epoch;
-        self.erasures.current = Some(Erasure { tenants, through, cluster_epoch, journal_error: None });
+        self.erasures.current = Some(Erasure { tenants, through, cluster_epoch, started: now.boot, error });
     }
 
     /// Deletes the files even if the journal could not be purged, because that may need their space.
     pub(super) fn on_journal_purged(&mut self, result: Result<(), String>, out: &mut Vec<Output>) {
-        let Some(erasure) = self.take_erasure() else { return };
+        let Some(mut erasure) = self.take_erasure() else { return };
         out.push(Output::EraseFiles(erasure.tenants.clone()));
 
         // An attempt whose directory could not be removed is back in the table.
@@ -74,7 +95,8 @@ impl Supervisor {
         } else {
             Some("cannot remove the directory of an attempt".to_owned())
         };
-        self.erasures.current = Some(Erasure { journal_error, ..erasure });
+        erasure.error = erasure.error.or(journal_error);
+        self.erasures.current = Some(erasure);
     }
 
     pub(super) fn on_files_erased(
@@ -83,17 +105,15 @@ impl Supervisor {
         now: BootTime,
         out: &mut Vec<Output>,
     ) {
-        let Some(Erasure { tenants, through, journal_error, .. }) = self.take_erasure() else { return };
-        if let Some(error) = journal_error.or(result.err()) {
-            tracing::warn!(error, "cannot erase the data of deleted tenants; will retry");
-            self.erasures.consecutive_failures += 1;
-            self.erasures.retry_at =
-                now + Millis::from_secs(self.erasures.consecutive_failures.min(RETRY_SECONDS_MAX));
+        let Some(Erasure { tenants, through, started, error, .. }) = self.take_erasure() else { return };
+        if let Some(error) = error.or(result.err()) {
+            self.erasures.retry_later(&error, now);
             return;
         }
 
         tracing::info!(tenants = tenants.len(), "erased the data of deleted tenants");
         self.erasures.consecutive_failures = 0;
+        self.erasures.retry_at = now + Millis(now.since(started).0 * PAUSE_FACTOR).min(PAUSE_MAX);
         if let Some(session) = self.session.open_id() {
             out.push(Output::Send { session, message: FromAgent::TenantsErased { through } });
         }
@@ -104,22 +124,32 @@ impl Supervisor {
         self.erasures.current.take().filter(|erasure| erasure.cluster_epoch == self.fence.cluster_epoch)
     }
 
-    /// Forgets the tenants' finished attempts, and kills the live ones. Returns true if any are live.
+    /// Forgets the tenants' finished attempts, and kills the live ones. Returns the tenants whose files are still in
+    /// use, each with the name of an attempt that uses them.
     fn release_attempts_of(
         &mut self,
         tenants: &BTreeSet<TenantKey>,
         now: Now,
         out: &mut Vec<Output>,
-    ) -> bool {
+    ) -> BTreeMap<TenantKey, String> {
         let mut actions = Vec::new();
-        let mut has_live_attempts = false;
+        let mut busy = BTreeMap::new();
         for (attempt, tracked) in self.attempts.iter() {
             let Some(launch) = &tracked.launch else { continue };
+            if tracked.is_live() {
+                // An instance of a template uses the upload of the template's tenant.
+                let upload_owner = launch.upload.as_deref().and_then(TenantKey::of_entry);
+                for owner in upload_owner.into_iter().chain([launch.labels.tenant_key()]) {
+                    if tenants.contains(&owner) {
+                        busy.insert(owner, tracked.name.clone());
+                    }
+                }
+            }
+
             if !tenants.contains(&launch.labels.tenant_key()) {
                 continue;
             }
 
-            has_live_attempts |= tracked.is_live();
             if !tracked.is_live() {
                 actions.push(Action::Forget { attempt });
             } else if !tracked.killing {
@@ -128,7 +158,7 @@ impl Supervisor {
         }
 
         self.apply(actions, now, out);
-        has_live_attempts
+        busy
     }
 
     fn forgotten_of(&self, tenants: &BTreeSet<TenantKey>) -> Vec<AttemptHandle> {

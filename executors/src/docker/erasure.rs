@@ -8,6 +8,7 @@ use std::sync::Arc;
 use berth_types::assignment::TenantKey;
 use futures_util::future::BoxFuture;
 
+use super::images::gc::PulledImage;
 use super::ownership::{self, Owners};
 use super::{EngineHandle, Shared, container, engine};
 use crate::executor::Eraser;
@@ -39,22 +40,25 @@ async fn erase(shared: &Shared, erased: &BTreeSet<String>) -> Result<(), Error> 
         shared.engine.client().map_err(|_| Error::Unreachable(records.clone()))?;
     }
 
-    Box::pin(remove_containers(shared, erased)).await?;
-    Box::pin(remove_images(shared, erased)).await?;
+    // A failure does not keep the rest from being removed.
+    let containers = Box::pin(remove_containers(shared, erased)).await;
+    let images = Box::pin(remove_images(shared, erased)).await;
     ownership::restore_ownership(&shared.engine, &shared.config.trash, Owners::All).await;
-    Ok(())
+    containers.and(images)
 }
 
 async fn remove_containers(shared: &Shared, erased: &BTreeSet<String>) -> Result<(), Error> {
+    let mut result = Ok(());
     for listed in shared.engine.list(&container::agent_labels(&shared.config)).await? {
         let owner = listed.labels.as_ref().and_then(|labels| labels.get(container::OWNER_LABEL));
         if owner.is_some_and(|owner| erased.contains(owner))
             && let Some(name) = container::listed_name(&listed)
         {
-            shared.engine.remove(&name).await?;
+            let removed = shared.engine.remove(&name).await;
+            result = result.and(removed);
         }
     }
-    Ok(())
+    result.map_err(Error::Engine)
 }
 
 async fn remove_images(shared: &Shared, erased: &BTreeSet<String>) -> Result<(), Error> {
@@ -68,25 +72,30 @@ async fn remove_images(shared: &Shared, erased: &BTreeSet<String>) -> Result<(),
         }
     }
 
+    let mut result = Ok(());
     for (name, pulled) in records {
         let is_unused = pulled.is_removable && !needed.contains(&pulled.id);
-        let is_gone = is_unused && remove_image(shared, &name, &pulled.id).await?;
-        update_record(shared, &name, erased, is_gone)?;
+        let removed = if is_unused { remove_image(shared, &name, &pulled).await } else { Ok(false) };
+        let updated =
+            removed.and_then(|is_gone| update_record(shared, &name, erased, is_gone).map_err(Error::Records));
+        result = result.and(updated);
     }
-    Ok(())
+    result
 }
 
-/// Returns false if the image stays, because somebody else's container or image depends on it.
-async fn remove_image(shared: &Shared, name: &str, id: &str) -> Result<bool, Error> {
+/// Returns false if the image stays, because somebody else's container or image depends on it. For an erased tenant's
+/// private image, that is an error.
+async fn remove_image(shared: &Shared, name: &str, pulled: &PulledImage) -> Result<bool, Error> {
     // The operator may have given the name to another image.
     let current_id = shared.engine.image(name).await?.and_then(|image| image.id);
-    if current_id.as_deref() != Some(id) {
+    if current_id.as_deref() != Some(pulled.id.as_str()) {
         return Ok(true);
     }
 
+    let may_stay = pulled.is_public || pulled.tenants.is_empty();
     match shared.engine.remove_image(name).await {
         Ok(()) => Ok(true),
-        Err(engine::Error::Refused { status: 409, .. }) => Ok(false),
+        Err(engine::Error::Refused { status: 409, .. }) if may_stay => Ok(false),
         Err(error) => Err(error.into()),
     }
 }

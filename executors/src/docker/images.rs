@@ -150,14 +150,24 @@ impl Lookup<'_> {
 
     /// Returns the digest and the image of an earlier pull that the tenant may use.
     async fn cached(&self, reference: &Reference) -> Result<Option<(String, ImageInspect)>, Error> {
-        let Shared { config, engine, .. } = self.shared;
-        let name = reference.to_string();
-        let Some(pulled) = config.images.pulled(&name) else { return Ok(None) };
+        let Some(pulled) = self.claim(&reference.to_string()) else { return Ok(None) };
+        Ok(self.shared.engine.image(&pulled.id).await?.map(|image| (pulled.digest, image)))
+    }
+
+    /// Records that the tenant uses an earlier pull, if it may, so that erasing another tenant leaves the image.
+    fn claim(&self, name: &str) -> Option<PulledImage> {
+        let images = &self.shared.config.images;
+        let _records = self.shared.pulls.records.lock();
+        let mut pulled = images.pulled(name)?;
         if !pulled.is_public && !pulled.tenants.contains(&self.tenant_key()) {
-            return Ok(None);
+            return None;
         }
-        config.images.touch(&name);
-        Ok(engine.image(&pulled.id).await?.map(|image| (pulled.digest, image)))
+
+        if pulled.tenants.insert(self.tenant_key()) {
+            images.record_pull(name, &pulled);
+        }
+        images.touch(name);
+        Some(pulled)
     }
 
     /// Pulls an image, and returns it with its digest.

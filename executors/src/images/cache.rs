@@ -194,7 +194,7 @@ fn remove_if_present(file: &Path) -> io::Result<()> {
 #[derive(Debug)]
 pub struct CacheEntry {
     pub path: PathBuf,
-    /// The name of the tenant that has pulled it.
+    /// The name of the tenant that has pulled it or, once that is erased, of another that uses it.
     pub tenant: String,
     pub bytes: u64,
     /// The number of files and directories in the layer, or 0 for a description.
@@ -211,7 +211,7 @@ pub fn cache_entries(dir: &Path) -> Vec<CacheEntry> {
     }
 
     let describe = |path: PathBuf| {
-        let (tenant, _) = path.file_name()?.to_str()?.split_once('.')?;
+        let tenant = charged_tenant(&path)?;
         let metadata = path.metadata().ok()?;
         let layer = path.join(LAYER_DIR);
         let info: LayerInfo = read(&layer.join(LAYER_INFO_FILE)).unwrap_or_default();
@@ -219,7 +219,7 @@ pub fn cache_entries(dir: &Path) -> Vec<CacheEntry> {
         let record_bytes: u64 = records.iter().flat_map(fs::metadata).map(|file| file.len()).sum();
 
         Some(CacheEntry {
-            tenant: tenant.to_owned(),
+            tenant,
             bytes: info.bytes.saturating_add(metadata.len() + record_bytes),
             files: info.files,
             last_used: metadata.modified().ok()?,
@@ -229,6 +229,22 @@ pub fn cache_entries(dir: &Path) -> Vec<CacheEntry> {
     let mut entries: Vec<CacheEntry> = list(dir).filter_map(describe).collect();
     entries.sort_by_key(|entry| entry.last_used);
     entries
+}
+
+/// Returns the value of [`CacheEntry::tenant`].
+fn charged_tenant(entry: &Path) -> Option<String> {
+    let name = entry.file_name()?.to_str()?;
+    let claims = entry.join(USED_BY_DIR);
+    if let Some(owner) = TenantKey::of_entry(name)
+        && !claims.join(owner.to_string()).exists()
+        && let Ok(files) = fs::read_dir(&claims)
+        && let Some(user) =
+            files.flatten().filter_map(|file| TenantKey::of_entry(file.file_name().to_str()?)).min()
+    {
+        return Some(user.name);
+    }
+
+    name.split_once('.').map(|(tenant, _)| tenant.to_owned())
 }
 
 /// Withdraws the claims of erased tenants on an entry of the cache. Returns true if it was theirs alone, in which case
@@ -282,6 +298,21 @@ mod tests {
     use berth_types::id::TenantId;
 
     use super::*;
+
+    #[test]
+    fn public_entry_of_an_erased_tenant_is_charged_to_a_remaining_user() {
+        let dir = tempfile::tempdir().unwrap();
+        let owner = TenantKey { name: "shop".into(), id: TenantId(1) };
+        let user = TenantKey { name: "acme".into(), id: TenantId(2) };
+        let entry = dir.path().join(format!("{owner}.layer"));
+        for tenant in [&owner, &user] {
+            Cache { dir: dir.path().to_owned(), tenant: tenant.to_string() }.record_use(&entry).unwrap();
+        }
+        assert_eq!(cache_entries(dir.path())[0].tenant, "shop");
+
+        release_cache_entry(&entry, &[owner].into()).unwrap();
+        assert_eq!(cache_entries(dir.path())[0].tenant, "acme");
+    }
 
     #[test]
     fn public_entry_stays_until_its_last_user_is_erased() {

@@ -29,8 +29,8 @@ use crate::auth::known_agents::KnownAgents;
 use crate::auth::sso::{SignIn, Sso};
 use crate::auth::vault::Vault;
 use crate::auth::{
-    Access, Action, Caller, ConnectionSecurity, Grant, Identity, Resource, Role, Scope, TokenUse, authorize,
-    check_role, check_token, find_valid_token,
+    Access, Action, Caller, ConnectionSecurity, Grant, Identity, Resource, Role, Scope, TenantTree, TokenUse,
+    authorize, check_role, check_token,
 };
 use crate::blobs::BlobStore;
 use crate::leader::runner::Connections;
@@ -82,18 +82,17 @@ impl Authorizer {
         let access = access
             .ok_or_else(|| error_status(ErrorCode::Internal, "the request bypassed the auth middleware"))?;
 
-        // The middleware saw only the headers. A client can delay the body until another tenant has its tenant's name.
-        if let Some(token) = access.caller().token {
-            let log = &self.0.log;
-            find_valid_token(log, &log.latest().state, token).map_err(|error| failed(&error.detail()))?;
+        // The middleware saw only the headers. A client can delay the body until a name in its scope has passed to another tenant.
+        let mut caller = access.caller().clone();
+        if let Some(token) = caller.token {
+            caller.scope = check_token(&self.0.log, token).map_err(|error| failed(&error.detail()))?.scope;
         }
 
         let span = Span::current();
         if let Resource::Tenant(tenant) = resource {
             span.record("tenant", tenant);
         }
-        let grant = access
-            .authorize(resource)
+        let grant = authorize(&caller, access.action(), resource)
             .map_err(|denied| error_status(ErrorCode::Denied, denied.to_string()))?;
         span.record("caller", &grant.caller().subject);
         Ok(Authorized { server: &self.0, grant, deadlines: Deadlines::from_now() })
@@ -220,7 +219,7 @@ impl Authorized<'_> {
     }
 
     /// Resolves when the caller's token is revoked, expires or loses access to a granted tenant, or when this server
-    /// is cut off. Streaming responses end at that point.
+    /// is cut off. Streaming responses end at that point. They must poll it before each item, as `take_until` does.
     pub(super) fn revoked(&self) -> BoxFuture<'static, ()> {
         let log = self.server.log.clone();
         let token = self.grant.caller().token;
@@ -228,9 +227,10 @@ impl Authorized<'_> {
         Box::pin(async move {
             let Some(token) = token else { return std::future::pending().await };
             let tenant_records = || log.latest().state.tables().tenants().len();
+            let mut checked = None;
             loop {
                 let known = tenant_records();
-                if !still_covers(&log, token, &granted) {
+                if !still_covers(&log, token, &granted, &mut checked) {
                     return;
                 }
 
@@ -268,7 +268,7 @@ impl Authorized<'_> {
 
         // The ID keeps a tenant from getting the replies of an earlier one with its name.
         let id = self.server.log.latest().state.tenant_id(tenant).unwrap_or_default();
-        hash_to_key("tenant", format!("{:x}/{id}/{tenant}", key.0).as_bytes())
+        hash_to_key("tenant", format!("{:x}/{id}/{tenant}", { key.0 }).as_bytes())
     }
 
     /// Proposes a command on behalf of the caller and waits for its reply.
@@ -293,14 +293,18 @@ impl Authorized<'_> {
 }
 
 /// Returns true if a token is valid and has access to the granted tenants. Deleted descendants do not count, so that
-/// erasing one does not end its ancestors' streams.
-fn still_covers(log: &Log, token: TokenHash, granted: &Scope) -> bool {
-    let Ok(caller) = check_token(log, token) else { return false };
+/// erasing one does not end its ancestors' streams. `checked` is the tree of the previous call, which is not walked again.
+fn still_covers(log: &Log, token: TokenHash, granted: &Scope, checked: &mut Option<TenantTree>) -> bool {
     let view = log.latest();
+    let Ok(caller) = check_token(log, token) else { return false };
+    if checked.as_ref().is_some_and(|tree| tree.is_current(&view.state)) {
+        return true;
+    }
+    *checked = Some(TenantTree::of(&view.state));
 
     let is_deleted_descendant =
-        |name: &str| granted.top() != Some(name) && view.state.tenant_named(name).is_none();
-    granted.names().all(|name| caller.scope.includes(name) || is_deleted_descendant(name))
+        |name: &str| granted.top() != Some(name) && log.latest().state.tenant_named(name).is_none();
+    granted.names(&view.state).all(|name| caller.scope.includes(name) || is_deleted_descendant(name))
 }
 
 /// The subsystems that a handler can access once its request is authorized.

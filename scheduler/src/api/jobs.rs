@@ -80,6 +80,14 @@ impl Jobs for Api {
                 );
                 return Err(error_status(ErrorCode::Invalid, message));
             }
+            if let Some(deleted) = view.state.tenant_deleted_since(handle, version) {
+                let message = format!(
+                    "cannot roll back job `{job}`: version {version} names tenant `{}`, which has been deleted since; \
+                     edit and apply the output of `berth job show {job} --spec --at {version}`",
+                    deleted.name
+                );
+                return Err(error_status(ErrorCode::Invalid, message));
+            }
             Some(job_spec::to_proto(&with_current_scale(
                 &earlier,
                 view.state.spec(view.state.job(handle).spec),

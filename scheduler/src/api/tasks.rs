@@ -110,9 +110,10 @@ impl Tasks for Api {
         let parts = unfold(Some((inspection, admitted.revoked())), |open| async {
             let (mut inspection, mut revoked) = open?;
             let message = tokio::select! {
-                message = inspection.next() => message,
+                biased;
                 // Report an error, because a clean end of stream would look like a complete file.
                 () = &mut revoked => return Some((Err(Status::unauthenticated("the token is no longer valid")), None)),
+                message = inspection.next() => message,
             };
             match message {
                 Some(NodeMessage::File(part)) => Some((Ok(part), Some((inspection, revoked)))),

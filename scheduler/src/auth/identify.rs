@@ -208,12 +208,8 @@ pub(crate) fn check_token(log: &Log, hash: TokenHash) -> Result<Caller, AuthErro
     Ok(Caller { token: Some(hash), ..caller_from_token(&view.state, token) })
 }
 
-/// Like [`check_token`], without the cost of listing the caller's tenants. `state` must be the latest.
-pub(crate) fn find_valid_token<'a>(
-    log: &Log,
-    state: &'a State,
-    hash: TokenHash,
-) -> Result<&'a Token, AuthError> {
+/// Looks up a token in `state`, which must be the latest.
+fn find_valid_token<'a>(log: &Log, state: &'a State, hash: TokenHash) -> Result<&'a Token, AuthError> {
     if !log.is_fresher_than(STATE_AGE_MAX) {
         return Err(AuthError::CutOff);
     }

@@ -17,8 +17,8 @@ use tower_service::Service;
 use super::listener::ClientConnection;
 use super::rejections::Rejection;
 use super::{
-    AccessRule, Action, AuthError, Caller, Denied, Grant, Identify, Peer, Rejections, Resource, Role, Source,
-    TokenUse, access_rule, authorize, check_role, relayed,
+    AccessRule, Action, AuthError, Caller, Identify, Peer, Rejections, Role, Source, TokenUse, access_rule,
+    check_role, relayed,
 };
 
 /// Maximum message size of a service that has a method without authentication. The decoder allocates the size that
@@ -79,14 +79,6 @@ impl Access {
 
     pub(crate) fn action(&self) -> Action {
         self.action
-    }
-
-    /// Checks whether the caller may perform the request's action on a resource.
-    ///
-    /// # Errors
-    /// See [`authorize`].
-    pub fn authorize(&self, resource: Resource<'_>) -> Result<Grant, Denied> {
-        authorize(&self.caller, self.action, resource)
     }
 }
 

@@ -22,6 +22,8 @@ use super::segments::SegmentSource;
 const INDEXED_MIN: Weight = 1 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// An indexer that takes longer to purge is presumed to hang.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(600);
 /// A search that has not started within this time is rejected, which bounds the queue.
 const WAIT_MAX: Duration = Duration::from_millis(1_500);
 
@@ -72,6 +74,23 @@ impl Searcher {
 
     /// Removes the words of all deleted segments from the files of the index.
     pub(super) async fn purge(&self) -> io::Result<()> {
+        if let Ok(result) = tokio::time::timeout(PURGE_TIMEOUT, self.request_purge()).await {
+            return result;
+        }
+
+        tracing::warn!(
+            "berth-search has not purged its index in time; searches are slow until it is rebuilt"
+        );
+        let mut index = Arc::clone(&self.index).lock_owned().await;
+        let segments = self.segments.clone();
+        let delete = move || {
+            drop(index.take());
+            delete_index(segments.catalog().dir())
+        };
+        spawn_blocking(delete).await?
+    }
+
+    async fn request_purge(&self) -> io::Result<()> {
         let request = purge_request_path(self.segments.catalog().dir());
 
         // A purge that was requested before a restart may have begun too early to cover the latest deletions.

@@ -231,9 +231,9 @@ async fn namesakes_share_no_tokens_streams_replies_or_audit_events() {
     );
 
     let confirmed = v1::EraseTenantRequest { id: preview.id, ..erase_request(ACME) };
-    for _ in 0..2 {
-        tenants.erase(confirmed.clone()).await.unwrap();
-    }
+    let keyed = v1::EraseTenantRequest { idempotency_key: "erase".into(), ..confirmed.clone() };
+    tenants.erase(keyed.clone()).await.unwrap();
+    tenants.erase(confirmed.clone()).await.unwrap();
     // A new tenant makes open streams check their access while the child is deleted.
     add_tenant(cluster.leader(), "other").await;
     assert!(reports(parent_watch, &start(&parent, "shop", "own-job").await).await);
@@ -241,6 +241,7 @@ async fn namesakes_share_no_tokens_streams_replies_or_audit_events() {
     let release = v1::ReleaseTenantNameRequest { name: ACME.into(), ..Default::default() };
     let mut operator = TenantsClient::new(cluster.operator());
     until("the name's release", async || operator.release_name(release.clone()).await.is_ok()).await;
+    tenants.erase(keyed).await.unwrap();
     tenants.apply(create).await.unwrap();
     assert!(tenants.erase(confirmed).await.is_err(), "the ID protects the new tenant");
 

@@ -47,6 +47,14 @@ pub fn saved_table(dir: &Path) -> io::Result<Table> {
     }
 }
 
+/// Durably deletes the routes that a proxy has saved in `dir`, if any.
+///
+/// # Errors
+/// Fails on I/O errors.
+pub fn remove_saved_table(dir: &Path) -> io::Result<()> {
+    berth_durable::remove_file(&dir.join(TABLE))
+}
+
 /// Saves the latest table at most once per interval, until the proxy is replaced.
 pub(super) async fn save_changes(proxy: Arc<Proxy>, ports: Ports) {
     while !proxy.replaced.is_cancelled() {

@@ -95,6 +95,8 @@ impl Driver {
             tenants,
             data_dir: deps.config.data_dir.clone(),
             run_dirs: deps.run_dirs.path().to_owned(),
+            run_dirs_lock: Arc::clone(&deps.run_dirs_erasure),
+            has_proxy: deps.config.network.is_some(),
             erasers: deps.erasers.clone(),
             cleanup_lock: Arc::clone(&deps.quotas),
             stop: deps.tasks.token(),

@@ -48,6 +48,7 @@ fn erasure_kills_attempts_and_durably_purges_the_journal() {
 
     assert!(!confirms(&mut harness, Ok(())), "an attempt was still running");
     assert!(harness.world.running().is_empty());
+    harness.advance(1_500).unwrap();
     assert!(confirms(&mut harness, Ok(())));
     assert!(confirms(&mut harness, Ok(())), "the confirmation may have been lost");
 
@@ -59,9 +60,48 @@ fn erasure_kills_attempts_and_durably_purges_the_journal() {
 }
 
 #[test]
+fn live_attempt_delays_the_confirmation_but_not_other_tenants() {
+    let mut harness = populated();
+    let tenants = [ERASED, TenantId(2)].map(|id| TenantKey { name: sample_launch().labels.tenant, id });
+    harness.send(LeaderMessage::EraseTenants { tenants: tenants.into(), through: 5 }).unwrap();
+    harness.input(Input::FilesErased(Ok(()))).unwrap();
+
+    assert_eq!(harness.disk().list("attempts").unwrap(), ["a1", "a2"]);
+    assert!(!harness.sent.contains(&FromAgent::TenantsErased { through: 5 }));
+}
+
+#[test]
+fn erasure_waits_for_another_tenants_attempt_that_uses_its_upload() {
+    let mut launch = sample_launch();
+    launch.labels.tenant_id = TenantId(2);
+    launch.upload = Some(format!("{}.{ERASED}.{}", launch.labels.tenant, "0".repeat(64)));
+    let mut harness = Harness::connected();
+    harness.send_desired(false, vec![start_with(1, launch)]).unwrap();
+
+    assert!(!confirms(&mut harness, Ok(())));
+    assert!(!harness.world.running().is_empty());
+
+    harness.advance(1_500).unwrap();
+    assert!(confirms(&mut harness, Ok(())));
+}
+
+#[test]
+fn slow_erasure_is_followed_by_a_pause() {
+    let mut harness = Harness::connected();
+    harness.send(request()).unwrap();
+    harness.advance(500).unwrap();
+    harness.input(Input::FilesErased(Ok(()))).unwrap();
+
+    assert!(!confirms(&mut harness, Ok(())));
+    harness.advance(2_500).unwrap();
+    assert!(confirms(&mut harness, Ok(())));
+}
+
+#[test]
 fn failed_erasure_is_not_confirmed() {
     let mut harness = populated();
     harness.send(request()).unwrap();
+    harness.advance(1_500).unwrap();
 
     harness.disk().set_deny_removals(true);
     assert!(!confirms(&mut harness, Ok(())));
@@ -85,7 +125,10 @@ fn erasure_resumes_after_a_power_failure_at_any_write() {
     for writes in 0..20 {
         let mut harness = populated();
         harness.disk().fail_after(writes);
-        let _ = harness.send(request()).and_then(|()| harness.send(request()));
+        let _ = harness
+            .send(request())
+            .and_then(|()| harness.advance(1_500))
+            .and_then(|()| harness.send(request()));
 
         let mut disk = harness.kill_agent();
         disk.power_loss(writes);

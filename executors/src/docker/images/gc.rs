@@ -34,8 +34,8 @@ pub(in crate::docker) struct PulledImage {
     pub(super) digest: String,
     pub(super) bytes: u64,
     /// Every tenant could have made this pull.
-    pub(super) is_public: bool,
-    /// The tenants that have made it, each by its name and ID.
+    pub(in crate::docker) is_public: bool,
+    /// The tenants that have made it or used its image, each by its name and ID.
     pub(in crate::docker) tenants: BTreeSet<String>,
     /// False if the name was on the node before the agent first pulled it.
     pub(in crate::docker) is_removable: bool,

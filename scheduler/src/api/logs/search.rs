@@ -45,10 +45,10 @@ impl Search for Api {
         let queue_key = caller.map(|tenant| state.index().quotas.top(tenant));
         if *admitted.scope() != Scope::Everything {
             // The IDs exclude earlier tenants with these names, and the names exclude other clusters' imported logs.
-            let ids = admitted.scope().names().filter_map(|name| state.tenant_id(name));
+            let ids = admitted.scope().names(state).filter_map(|name| state.tenant_id(name));
             let ids: Vec<String> = ids.map(|id| id.to_string()).collect();
             query.require(Field::TenantId, ids.iter().map(String::as_str));
-            query.require(Field::Tenant, admitted.scope().names());
+            query.require(Field::Tenant, admitted.scope().names(state));
         }
         if !admitted.may(Action::Manage) {
             query.exclude(Field::Kind, Kind::Audit.as_str());

@@ -2,6 +2,8 @@
 //!
 //! A deleted tenant is in no token's scope, so access is decided by its place in the tree of tenants.
 
+use std::collections::BTreeSet;
+
 use berth_proto::convert::status::from_rejection;
 use berth_proto::convert::tenant::contents_to_proto;
 use berth_proto::time;
@@ -9,7 +11,7 @@ use berth_proto::v1::{self, ErasureState, ErrorCode};
 use berth_state::State;
 use berth_types::command::{Command, DeleteScope};
 use berth_types::id::{TenantHandle, TenantId};
-use berth_types::model::{DataHost, TenantContents};
+use berth_types::model::{DataHost, TenantContents, Volume};
 use tonic::Status;
 
 use crate::api::authorize::Authorized;
@@ -41,7 +43,12 @@ pub(super) async fn erase(
 
     let view = admitted.read(false).await?;
     let tenants = view.state.tenants_to_delete(&request.name, scope, id, admin.as_deref());
-    let reply = preview(&view.state, &tenants.map_err(|rejection| failed(&from_rejection(&rejection)))?);
+    let reply = match tenants {
+        Ok(tenants) => preview(&view.state, &tenants),
+        // The name may have been released since the first try, whose reply the write finds.
+        Err(_) if key.is_some() && !request.dry_run => v1::EraseTenantReply::default(),
+        Err(rejection) => return Err(failed(&from_rejection(&rejection))),
+    };
     if request.dry_run {
         return Ok(reply);
     }
@@ -113,7 +120,23 @@ fn preview(state: &State, tenants: &[TenantHandle]) -> v1::EraseTenantReply {
         id: tenants.first().map(|root| state.tenant(*root).id.to_string()).unwrap_or_default(),
         tenants: tenants.iter().map(|tenant| state.tenant(*tenant).name.clone()).collect(),
         contents: Some(total_contents(state, tenants)),
+        warning: lost_namesake_warning(state, tenants).unwrap_or_default(),
     }
+}
+
+/// Warns if a restore has lost a tenant with one of these tenants' names, and a node has reported its volumes.
+fn lost_namesake_warning(state: &State, tenants: &[TenantHandle]) -> Option<String> {
+    let names: BTreeSet<&str> = tenants.iter().map(|tenant| state.tenant(*tenant).name.as_str()).collect();
+    let dirs = state.tables().unknown_volumes().iter().flat_map(|(_, dirs)| dirs.iter());
+    let mut volumes = dirs.filter_map(|dir| Volume::parse_dir_name(dir));
+    let lost =
+        volumes.find(|dir| names.contains(dir.tenant) && state.tenant_with_id(dir.tenant_id).is_none())?;
+
+    Some(format!(
+        "a restore lost an earlier tenant named `{}`, whose volumes this does not erase; have an operator delete the \
+         directories with `{}` in their names from the nodes",
+        lost.tenant, lost.tenant_id
+    ))
 }
 
 fn progress(admitted: &Authorized<'_>, state: &State, handle: TenantHandle) -> v1::ErasureView {

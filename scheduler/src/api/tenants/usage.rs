@@ -57,11 +57,17 @@ pub(super) fn report(
 
     let top =
         if request.tenant.is_empty() { caller } else { Some(find_latest(state, caller, &request.tenant)?) };
-    let all =
-        state.tables().tenants().iter().map(|(handle, tenant)| ((tenant.name.as_str(), tenant.id), *handle));
-    let mut tenants: Vec<_> = all
-        .filter(|(key, handle)| *key >= cursor.tenant && state.index().quotas.is_within(*handle, top))
-        .collect();
+    let handles: Vec<TenantHandle> = match top {
+        Some(top) => {
+            state.index().quotas.subtree(top).flat_map(|tenant| state.deleted_subtree(tenant)).collect()
+        }
+        None => state.tables().tenants().iter().map(|(handle, _)| *handle).collect(),
+    };
+    let keyed = handles.into_iter().map(|handle| {
+        let tenant = state.tenant(handle);
+        ((tenant.name.as_str(), tenant.id), handle)
+    });
+    let mut tenants: Vec<_> = keyed.filter(|(key, _)| *key >= cursor.tenant).collect();
     tenants.sort_unstable();
 
     let report = UsageReport::new(state, days.clone(), now);
@@ -85,6 +91,12 @@ pub(super) fn report(
 
 /// Finds the latest tenant with this name among those that the caller can see, whether or not it is deleted.
 fn find_latest(state: &State, caller: Option<TenantHandle>, name: &str) -> Result<TenantHandle, Status> {
+    if let Some(holder) = state.name_holder(name)
+        && state.index().quotas.is_within(holder, caller)
+    {
+        return Ok(holder);
+    }
+
     let mut tenants = state.tables().tenants().iter();
     let found = tenants
         .rfind(|(handle, tenant)| tenant.name == name && state.index().quotas.is_within(**handle, caller));

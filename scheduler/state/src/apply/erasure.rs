@@ -37,7 +37,7 @@ const OTHER_ERASERS: &[Eraser] = &[
     recovery::erase_unknown_volumes,
 ];
 
-/// Deletes tenants, of which each precedes its descendants, and begins to erase them.
+/// Deletes `tenants`, which must list parents before children, and begins to erase them.
 pub(super) fn delete_tenants(cx: &mut Change<'_>, mut tenants: Vec<TenantHandle>) -> Reply {
     tenants.retain(|tenant| !cx.state.tenant(*tenant).is_deleted());
     cluster::mark_deleted(cx, &tenants);

@@ -43,6 +43,7 @@ pub(crate) fn create_token(cx: &mut Change<'_>, spec: TokenSpec) -> Result<Reply
         return Err(Rejection::Invalid("only an agent join token can name or bind a node".into()));
     }
     check_binding(cx, spec.join.binding.as_ref())?;
+    check_within_parent(cx, &spec, tenant)?;
     let expires = token_expiry(cx, &spec)?;
     remove_expired_tokens(cx);
     if cx.state.token_named(tenant, &spec.name).is_some() {
@@ -72,6 +73,21 @@ pub(crate) fn create_token(cx: &mut Change<'_>, spec: TokenSpec) -> Result<Reply
         revoke_oldest_sign_in(cx, user, spec.hash);
     }
     Ok(Reply::Done)
+}
+
+/// Checks that a token reaches no further than its parent. Tenants may have changed since the request was authorized.
+fn check_within_parent(
+    cx: &Change<'_>,
+    spec: &TokenSpec,
+    tenant: Option<TenantHandle>,
+) -> Result<(), Rejection> {
+    let parent = spec.parent.and_then(|hash| cx.state.tables.tokens().get(&hash));
+    let Some(top) = parent.and_then(|parent| parent.tenant) else { return Ok(()) };
+
+    if tenant.is_some_and(|tenant| cx.state.index.quotas.is_within(tenant, Some(top))) {
+        return Ok(());
+    }
+    Err(Rejection::Denied("cannot create the token: it would reach further than your own".into()))
 }
 
 fn check_room_for_token(cx: &Change<'_>, tenant: Option<TenantHandle>) -> Result<(), Rejection> {

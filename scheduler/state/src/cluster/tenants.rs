@@ -79,8 +79,11 @@ fn set_tenants(
 
     if rebuilds {
         for (_, tenant) in cx.state.tables.tenants().iter() {
-            checks::ancestors_are_valid(cx.state, tenant)?;
+            if tenant.erasure_number().is_none() {
+                checks::ancestors_are_valid(cx.state, tenant)?;
+            }
         }
+        deletion::lift_deep_tombstones(cx.state);
         cx.state.index.rebuild_quotas(&cx.state.tables);
     } else {
         for handle in &handles {

@@ -1,7 +1,8 @@
 //! Stops and removes the jobs, runs, volumes and semaphores of a deleted tenant, for `apply/erasure.rs`.
 
-use berth_types::id::{AttemptHandle, JobHandle, TenantHandle};
+use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::model::{FileLocation, Timer};
+use berth_types::time::Millis;
 
 use super::job::control::{purge_deleted_job, remove_job};
 use super::job::disable_job;
@@ -11,6 +12,9 @@ use super::task::lose_attempt;
 use super::volumes::remove_volume;
 use crate::store::Change;
 use crate::{Index, cluster, hooks};
+
+/// How long after a tenant's deletion its erasure waits for connected nodes to report the end of its attempts.
+const KILL_TIMEOUT: Millis = Millis::from_secs(300);
 
 impl Index {
     /// Iterates over a tenant's jobs, including the deleted ones that still have a record.
@@ -38,15 +42,28 @@ pub(crate) fn stop_for_erasure(cx: &mut Change<'_>, handle: JobHandle) -> bool {
     is_idle
 }
 
-/// Gives up a tenant's killed attempts on disconnected nodes while the budget lasts, but at least one. Nothing replaces them,
-/// so their disconnect timeouts do not matter. Their nodes stop them when they return.
+/// Gives up a tenant's killed attempts that are overdue or on disconnected nodes while the budget lasts, but at least one.
+/// Nothing replaces them, so their disconnect timeouts do not matter. Their nodes confirm the erasure only once they have ended.
 pub(crate) fn abandon_killed_attempts(cx: &mut Change<'_>, tenant: TenantHandle) {
     let state = &*cx.state;
-    let mut attempts: Vec<AttemptHandle> =
-        state.index.disconnected().iter().flat_map(|node| state.index.attempts_on(*node)).collect();
-    let reads = attempts.len();
+    let disconnected = state.index.disconnected();
+    let is_overdue =
+        state.tenant(tenant).deletion.is_some_and(|deletion| cx.now >= deletion.at + KILL_TIMEOUT);
+    if !is_overdue && disconnected.is_empty() {
+        return;
+    }
+
+    let mut attempts = Vec::new();
+    let mut reads = 0;
+    for run in state.index.job_records_of(tenant).flat_map(|job| state.index.active_runs_of(job)) {
+        for task in state.run(run).step_handles().flat_map(|step| state.index.open_tasks_of(state.step(step)))
+        {
+            attempts.extend(state.task(task).latest_attempt());
+            reads += 1;
+        }
+    }
     attempts.retain(|&attempt| {
-        state.is_killed(attempt) && state.tenant_of_step(state.step_of_attempt(attempt)) == tenant
+        state.is_killed(attempt) && (is_overdue || disconnected.contains(&state.attempt(attempt).node))
     });
 
     for attempt in attempts {

@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use berth_types::id::{AttemptHandle, ResourceHandle, TenantHandle};
-use berth_types::model::{Attempt, AttemptState, USAGE_RETENTION_DAYS};
+use berth_types::model::{Attempt, AttemptState, RecoveryState, USAGE_RETENTION_DAYS};
 use berth_types::resources::Resources;
 use berth_types::time::{Millis, Timestamp};
 
@@ -93,6 +93,20 @@ fn days_of(week: u64) -> Range<u64> {
     week * WEEK_DAYS..(week + 1) * WEEK_DAYS
 }
 
+/// Returns the end of an attempt that is being given up. If its node has not returned since a restore, that is the time of
+/// the backup, because it may have ended days before the restore.
+pub(super) fn end_of_lost_attempt(cx: &Change<'_>, handle: AttemptHandle) -> Timestamp {
+    let Some(restore) = cx.state.restore() else { return cx.now };
+    let attempt = cx.state.attempt(handle);
+
+    let node = cx.state.tables.nodes().get(attempt.node);
+    let is_missing = node.is_some_and(|node| node.recovery == RecoveryState::Missing);
+    if !is_missing || handle >= restore.lost_from {
+        return cx.now;
+    }
+    restore.as_of.max(attempt.started.unwrap_or(attempt.placed)).min(cx.now)
+}
+
 /// Adds an attempt that has just ended to its tenant's usage.
 pub(super) fn record_attempt(cx: &mut Change<'_>, handle: AttemptHandle, tenant: TenantHandle) {
     let now = cx.state.time();
@@ -100,7 +114,7 @@ pub(super) fn record_attempt(cx: &mut Change<'_>, handle: AttemptHandle, tenant:
     let span = Span::of(attempt, now);
     let resources = cx.state.class(attempt.class).resources.clone();
 
-    // While a gap holds retention, the days around its start may turn out to be the present.
+    // Retention pauses after a clock jump. Also record the days around the jump, in case the clock is reset.
     let recent = first_retained_day(now)..day_of(now) + 1;
     let held_at = cx.state.retention_time(now);
     let held = first_retained_day(held_at)..recent.start.min(day_of(held_at) + USAGE_RETENTION_DAYS);

@@ -265,7 +265,8 @@ pub(crate) fn lose_attempt(cx: &mut Change<'_>, handle: AttemptHandle) {
     if is_injected(Bug::UnlockOnAbandon) {
         hooks::end_sessions_of(cx, handle);
     }
-    let result = AttemptResult { at: cx.now, ..AttemptResult::from_reason(EndReason::NodeLost) };
+    let at = metering::end_of_lost_attempt(cx, handle);
+    let result = AttemptResult { at, ..AttemptResult::from_reason(EndReason::NodeLost) };
     let service = cx.state.service_of_attempt(handle);
     attempt_ended(cx, handle, result);
     if let Some(job) = service {

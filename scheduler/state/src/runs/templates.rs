@@ -69,6 +69,8 @@ impl State {
         if spec.template_tenant().is_some() {
             return Err(Rejection::Invalid("only a server can create an instance".into()));
         }
+        self.check_adds_no_reserved_name(tenant, spec)?;
+
         let Some(job) = self.job_named(tenant, &spec.name) else { return Ok(()) };
         check_not_instance(self, job, "change", "change the template, or choose another name")?;
         hooks::check_same_kind(self, job, spec)?;

@@ -96,14 +96,22 @@ impl Account {
 impl QuotaTree {
     /// Builds the tree from the tables, with zero usage.
     pub fn from_tables(tables: &Tables, resources: &OrdMap<String, ResourceHandle>) -> QuotaTree {
+        QuotaTree::from_tenants(tables.tenants().iter().collect(), resources)
+    }
+
+    /// Builds the tree of some tenants, which must include all their ancestors.
+    pub(crate) fn from_tenants(
+        tenants: Vec<(&TenantHandle, &Tenant)>,
+        resources: &OrdMap<String, ResourceHandle>,
+    ) -> QuotaTree {
         let mut quotas = QuotaTree::default();
-        for (handle, tenant) in tables.tenants().iter() {
+        for &(handle, tenant) in &tenants {
             quotas.add_tenant(*handle, tenant.parent);
             if tenant.is_deleted() {
                 quotas.delete_tenant(*handle);
             }
         }
-        let mut children_first: Vec<_> = tables.tenants().iter().collect();
+        let mut children_first = tenants;
         children_first.sort_by_cached_key(|(handle, _)| Reverse(quotas.path(**handle).count()));
         for (handle, tenant) in children_first {
             let account = quotas.account_mut(*handle);
@@ -233,6 +241,11 @@ impl QuotaTree {
     /// Returns the top-level tenant that a tenant belongs to, which may be the tenant itself.
     pub fn top(&self, tenant: TenantHandle) -> TenantHandle {
         self.path(tenant).last().map_or(tenant, |(top, _)| top)
+    }
+
+    /// Returns true if one tree is a clone of the other, and neither has added, moved or deleted a child since.
+    pub fn shares_links_with(&self, other: &QuotaTree) -> bool {
+        self.children.ptr_eq(&other.children)
     }
 
     pub fn children(&self, tenant: TenantHandle) -> impl Iterator<Item = TenantHandle> {

@@ -578,6 +578,8 @@ class AsyncClient:
         """Returns what `erase_tenant` would delete, and changes nothing."""
         request = tenants_pb2.EraseTenantRequest(name=name, subtree=subtree, dry_run=True)
         reply = await self._pool.call(stubs.Tenants.Erase, request)
+        if reply.warning:
+            warnings.warn_explicit(reply.warning, UserWarning, name, 0)
         return ErasurePreview(reply.id, list(reply.tenants), reply.contents)
 
     async def erase_tenant(
@@ -590,7 +592,9 @@ class AsyncClient:
         """
         request = tenants_pb2.EraseTenantRequest(name=name, subtree=subtree, id=id)
         with _writing(idempotency_key):
-            await self._write(stubs.Tenants.Erase, request, idempotency_key)
+            reply = await self._write(stubs.Tenants.Erase, request, idempotency_key)
+        if reply.warning:
+            warnings.warn_explicit(reply.warning, UserWarning, name, 0)
 
     async def erasure(self, name: str) -> Erasure:
         """Returns the progress of erasing the last deleted tenant with this name."""

@@ -45,6 +45,9 @@ impl Erase {
     pub(super) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         let name = &self.name;
         let preview = client.preview_erasure(name, self.subtree).await?;
+        if !preview.warning.is_empty() {
+            session.output.warn(&escape(&preview.warning));
+        }
         if self.dry_run {
             return session.output.data(|| view::preview(&preview), || json::render(&preview));
         }
@@ -55,6 +58,13 @@ impl Erase {
             to_stderr(&view::preview(&preview));
         }
         confirm(&format!("Erase {name}? This cannot be undone."), self.yes)?;
+
+        // Tenants can be created or moved while the prompt is open.
+        if is_asked && Box::pin(client.preview_erasure(name, self.subtree)).await?.tenants != preview.tenants
+        {
+            let message = format!("cannot erase {name}: its descendants have changed since the preview");
+            return Err(Failure::new(Exit::QuotaOrConflict, None, message).help("run the command again"));
+        }
         client.erase_tenant(name, self.subtree, Some(preview.id.as_str())).await?;
 
         let erasure = if self.wait {

@@ -218,7 +218,7 @@ fn successor_of_a_deleted_tenant_needs_a_release_and_inherits_nothing() {
         id: Some(first),
         admin: None,
     };
-    reject(&mut cluster, late, "another ID");
+    reject(&mut cluster, late, "may have been reused");
 }
 
 #[test]
@@ -314,8 +314,15 @@ fn erased_reader_leaves_no_lineage_and_its_grant_blocks_the_release() {
     assert!(lake.cluster.state.tables().batches().get(&repair).unwrap().ended.is_some());
 
     reject(&mut lake.cluster, release("b"), "`a/raw` has it in `readers`");
-    lake.apply(with_data(raw, |data| data.outputs[0].readers.clear()), &[]).unwrap();
+    lake.apply(raw.clone(), &[]).unwrap();
+    lake.apply(with_data(raw.clone(), |data| data.outputs[0].readers.clear()), &[]).unwrap();
+    assert!(lake.apply(raw, &[]).unwrap_err().contains("remove it from `readers`"));
     accept(&mut lake.cluster, release("b"));
+
+    let state = &lake.cluster.state;
+    let job = state.job_named(state.tenant_named("a").unwrap(), "raw").unwrap();
+    let deleted = [1, 2].map(|version| state.tenant_deleted_since(job, version).map(|tenant| tenant.id));
+    assert_eq!(deleted, [Some(id), None]);
 }
 
 #[test]
@@ -371,6 +378,71 @@ fn restored_tenant_adopts_nothing_of_its_lost_successor() {
     accept(&mut restored, erase("acme"));
     finish_erasure(&mut restored, first);
     assert_eq!(**restored.state.tables().unknown_volumes().get(&NodeHandle(0)).unwrap(), [foreign]);
+}
+
+#[test]
+fn attempt_that_never_ends_is_abandoned() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n");
+    let id = add_tenant(&mut cluster, "acme", "");
+    let run = cluster.run(job_of("acme", test_task("t", &[])));
+    let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+    accept(&mut cluster, erase("acme"));
+
+    for is_awaited in [true, false] {
+        cluster.sleep(Millis::from_secs(200));
+        cluster.advance_all();
+        assert_eq!(cluster.state.is_killed(attempt), is_awaited);
+    }
+    finish_erasure(&mut cluster, id);
+}
+
+#[test]
+fn erased_descendants_do_not_block_a_move() {
+    let mut cluster = Cluster::new();
+    let top = add_tenant(&mut cluster, "t1", "");
+    let chain = [2, 3, 4, 5, 6, 7, 8]
+        .map(|depth| add_tenant(&mut cluster, &format!("t{depth}"), &format!("t{}", depth - 1)));
+    reject(&mut cluster, create("t1", "default"), "nesting depth");
+
+    accept(&mut cluster, Command::delete_tenant("t2", DeleteScope::Subtree));
+    finish_erasure(&mut cluster, chain[0]);
+    accept(&mut cluster, create("t1", "default"));
+    assert_eq!(cluster.state.tenant(chain[6].handle()).parent, Some(top.handle()));
+}
+
+#[test]
+fn name_stays_reserved_while_a_template_excepts_it() {
+    let mut cluster = Cluster::new();
+    add_tenant(&mut cluster, "acme", "default");
+    let yaml = "for_each_tenant: { except: [acme] }\ntasks: [{ name: t, exec: { command: [date] } }]";
+    accept(&mut cluster, submit(JobSpec { tenant: "default".into(), ..parse_job("j", yaml) }, None));
+
+    accept(&mut cluster, erase("acme"));
+    reject(&mut cluster, release("acme"), "`for_each_tenant.except`");
+}
+
+#[test]
+fn token_cannot_create_one_for_a_former_descendant() {
+    let token = |tenant: &str, hash: u128, parent: Option<u128>| {
+        Command::CreateToken(TokenSpec {
+            tenant: tenant.into(),
+            name: format!("t{hash}"),
+            role: Role::Admin,
+            hash: TokenHash(hash),
+            lifetime: None,
+            join: JoinTerms::default(),
+            parent: parent.map(TokenHash),
+            user: None,
+        })
+    };
+    let mut cluster = Cluster::new();
+    add_tenant(&mut cluster, "acme", "default");
+    accept(&mut cluster, token("default", 1, None));
+    accept(&mut cluster, token("acme", 2, Some(1)));
+
+    accept(&mut cluster, create("acme", ""));
+    reject(&mut cluster, token("acme", 3, Some(1)), "further than your own");
 }
 
 proptest! {

@@ -14,7 +14,7 @@ use crate::State;
 use crate::cluster::quota::Quota;
 
 /// Maximum depth of the tenant tree.
-const DEPTH_MAX: usize = 8;
+pub(super) const DEPTH_MAX: usize = 8;
 
 /// Keeps updates that each add a resource from growing a tenant without bound. `index` is its position in the request.
 pub(super) fn resource_count_is_within_limit(index: usize, tenant: &TenantInTree) -> Result<(), Rejection> {

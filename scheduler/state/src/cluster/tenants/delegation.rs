@@ -5,6 +5,8 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use berth_shares::SEPARATOR;
 use berth_types::command::TenantInTree;
 use berth_types::command::reply::Rejection;
@@ -91,12 +93,18 @@ pub(super) fn check_shares(before: &State, after: &State, admin: TenantHandle) -
     Ok(())
 }
 
-/// Checks that an admin's subtree neither is guaranteed nor withholds more than before. Both amounts add up from the
+/// Checks that the subtree's total guarantee and its non-lendable part do not increase. Both amounts add up from the
 /// descendants unless the tenant has larger ones of its own.
 pub(super) fn check_guarantees(before: &State, after: &State, admin: TenantHandle) -> Result<(), Rejection> {
     // Compare idle trees, because usage hides what a tenant would withhold.
-    let [old, new] = [before, after]
-        .map(|state| QuotaTree::from_tables(&state.tables, state.index.resources()).account(admin).clone());
+    let [old, new] = [before, after].map(|state| {
+        let quotas = &state.index.quotas;
+        let ancestors = quotas.path(admin).map(|(handle, _)| handle);
+        let handles: BTreeSet<TenantHandle> = ancestors.chain(quotas.subtree(admin)).collect();
+
+        let tenants = handles.iter().map(|handle| (handle, state.tenant(*handle))).collect();
+        QuotaTree::from_tenants(tenants, state.index.resources()).account(admin).clone()
+    });
 
     for (verb, allowed, requested) in [
         ("be guaranteed", &old.tree.guarantee, &new.tree.guarantee),

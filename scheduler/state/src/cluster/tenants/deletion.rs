@@ -1,13 +1,15 @@
 //! Deleted tenants: their records, their reserved names, and the hosts that have erased their files (`docs/adr/0193`).
 //! `apply/erasure.rs` removes what they own in the state.
 
+use std::collections::BTreeMap;
+use std::iter;
 use std::ops::Range;
 
 use berth_types::blob::Digest;
 use berth_types::command::DeleteScope;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::id::{NodeHandle, TenantHandle, TenantId};
+use berth_types::id::{JobHandle, NodeHandle, TenantHandle, TenantId};
 use berth_types::job_spec::JobSpec;
 use berth_types::model::{DEFAULT_TENANT, DataHost, Deletion, Node, NodeBinding, Tenant, TenantContents};
 
@@ -57,6 +59,19 @@ fn update_deletion(cx: &mut Change<'_>, handle: TenantHandle, change: impl FnOnc
     cx.emit(StateEvent::TenantApplied(handle));
 }
 
+/// Attaches the erased tenants that a move has made too deep to their nearest live ancestors. The tree must have no cycle.
+pub(super) fn lift_deep_tombstones(state: &mut State) {
+    let before = state.clone();
+    for handle in before.index.erasures().values() {
+        let ancestors =
+            || iter::successors(before.tenant(*handle).parent, |above| before.tenant(*above).parent);
+        if ancestors().count() >= checks::DEPTH_MAX {
+            let parent = ancestors().find(|above| !before.tenant(*above).is_deleted());
+            tables::tenants::update(state, handle, |tenant| tenant.parent = parent);
+        }
+    }
+}
+
 /// Returns true if one of a tenant's deleted children still has records.
 pub(crate) fn has_unerased_children(state: &State, tenant: TenantHandle) -> bool {
     let unerased = (Some(tenant), false, FIRST_TENANT)..=(Some(tenant), false, LAST_TENANT);
@@ -103,7 +118,7 @@ fn find_grant(state: &State, name: &str) -> Option<String> {
     }
 
     for (_, job) in state.tables.jobs().iter() {
-        if let Some(field) = field_naming(state.spec(job.spec), name) {
+        if let Some(field) = tenants_named_by(state.spec(job.spec)).get(name) {
             let owner = &state.tenant(job.tenant).name;
             return Some(format!("job `{owner}/{}` has it in `{field}`; remove it there", job.name));
         }
@@ -111,17 +126,20 @@ fn find_grant(state: &State, name: &str) -> Option<String> {
     None
 }
 
-/// Returns the field in which a spec gives something to a tenant, or trusts it.
-fn field_naming(spec: &JobSpec, tenant: &str) -> Option<&'static str> {
-    if spec.for_each_tenant().is_some_and(|children| children.params.contains_key(tenant)) {
-        return Some("for_each_tenant.params");
+/// Returns the tenants that a spec refers to by name, each with one of the fields that name it.
+fn tenants_named_by(spec: &JobSpec) -> BTreeMap<&str, &'static str> {
+    let mut named = BTreeMap::new();
+    if let Some(children) = spec.for_each_tenant() {
+        named.extend(children.except.iter().map(|name| (name.as_str(), "for_each_tenant.except")));
+        named.extend(children.params.keys().map(|name| (name.as_str(), "for_each_tenant.params")));
     }
 
-    let data = spec.data.as_ref()?;
-    if data.outputs.iter().flat_map(|output| &output.readers).any(|reader| reader == tenant) {
-        return Some("readers");
+    if let Some(data) = &spec.data {
+        let readers = data.outputs.iter().flat_map(|output| &output.readers);
+        named.extend(data.inputs.iter().map(|input| (input.from.as_str(), "inputs")));
+        named.extend(readers.map(|name| (name.as_str(), "readers")));
     }
-    data.inputs.iter().any(|input| input.from == tenant).then_some("inputs")
+    named
 }
 
 pub(crate) fn confirm_erasures(
@@ -146,6 +164,37 @@ pub(in crate::cluster) fn forget_confirmations(state: &mut State, node: NodeHand
 }
 
 impl State {
+    /// Checks that a spec adds no reserved name to its job, with which any tenant could keep blocking a release.
+    pub(crate) fn check_adds_no_reserved_name(
+        &self,
+        tenant: TenantHandle,
+        spec: &JobSpec,
+    ) -> Result<(), Rejection> {
+        let job = self.job_named(tenant, &spec.name);
+        let current = job.map(|job| tenants_named_by(self.spec(self.job(job).spec))).unwrap_or_default();
+
+        for (name, field) in tenants_named_by(spec) {
+            let is_reserved = self.name_holder(name).is_some_and(|holder| self.tenant(holder).is_deleted());
+            if is_reserved && !current.contains_key(name) {
+                return Err(Rejection::Invalid(format!(
+                    "tenant `{name}` was deleted; remove it from `{field}`"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a tenant that was deleted after a version of a job named it, unless the current version names it too.
+    /// A rollback to that version would pass its access to the next tenant of the name.
+    pub fn tenant_deleted_since(&self, job: JobHandle, number: u64) -> Option<&Tenant> {
+        let (_, version) = self.versions_of(job).find(|(retained, _)| *retained == number)?;
+        let current = tenants_named_by(self.spec(self.job(job).spec));
+
+        let added = tenants_named_by(&version.spec).into_keys().filter(|name| !current.contains_key(*name));
+        let mut deleted = added.filter_map(|name| self.last_deleted(name)).map(|handle| self.tenant(handle));
+        deleted.find(|tenant| tenant.deletion.is_some_and(|deletion| deletion.at >= version.applied))
+    }
+
     /// Returns the tenants that a `DeleteTenant` command covers, beginning with the named one. That one may have been deleted
     /// already, so that a request for an erasure can be repeated.
     ///
@@ -165,9 +214,12 @@ impl State {
         let handle = found.ok_or_else(|| Rejection::UnknownTenant(name.to_owned()))?;
         delegation::check_manages(self, admin, handle)?;
 
-        if id.is_some_and(|id| id != self.tenant(handle).id) {
+        let actual = self.tenant(handle).id;
+        if let Some(expected) = id
+            && expected != actual
+        {
             return Err(Rejection::InUse(format!(
-                "cannot erase tenant `{name}`: it has another ID than the request"
+                "cannot erase tenant `{name}`: its ID is {actual}, not {expected}; the name may have been reused"
             )));
         }
         if self.index.quotas.is_within(TenantId::DEFAULT.handle(), Some(handle)) {
@@ -206,7 +258,7 @@ impl State {
         (found == name).then_some(*handle)
     }
 
-    /// Returns a deleted tenant and then its descendants.
+    /// Returns a tenant, and then its deleted children with their descendants.
     pub fn deleted_subtree(&self, root: TenantHandle) -> Vec<TenantHandle> {
         let mut subtree = Vec::new();
         let mut unvisited = vec![root];

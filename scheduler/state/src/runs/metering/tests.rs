@@ -2,12 +2,13 @@
 
 use berth_types::command::{AttemptUpdate, Command};
 use berth_types::fixtures::{test_job, test_task};
-use berth_types::id::{AttemptHandle, TenantHandle};
+use berth_types::id::{AttemptHandle, EntryId, TenantHandle};
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
 use super::{DAY, UsageReport, start_of_day};
-use crate::store::Limits;
+use crate::runs::lose_attempt;
+use crate::store::{Change, Limits};
 use crate::testing::Cluster;
 
 const HOUR: Millis = Millis::from_secs(3600);
@@ -127,5 +128,23 @@ fn clock_reset_removes_the_jump_and_keeps_the_work() {
         cluster.execute(Command::ResetClock(cluster.now - lead));
         cluster.now = cluster.now - lead;
         assert_eq!(usage(&cluster), [(TODAY, 1 + 11 + 10 + 111)], "{lead}");
+    }
+}
+
+#[test]
+fn attempt_that_no_node_recovers_is_charged_until_the_backup() {
+    for (is_restored, hours) in [(true, 1), (false, 2)] {
+        let mut cluster = cluster();
+        let attempt = start(&mut cluster, "j");
+        cluster.sleep(HOUR);
+        cluster.node("before");
+        if is_restored {
+            cluster.state = cluster.state.restored(2);
+        }
+
+        cluster.sleep(HOUR);
+        cluster.node("after");
+        lose_attempt(&mut Change::new(&mut cluster.state, EntryId::default(), String::new()), attempt);
+        assert_eq!(usage(&cluster), [(TODAY, hours * HOUR.0)]);
     }
 }
