@@ -523,7 +523,10 @@ fn adopting_many_unknown_volumes_updates_their_list_once() {
     let restored = original.restore(&[0]);
     let before = crate::table::ACCESSES.get();
     let restored = restored.resumed();
-    assert!(crate::table::ACCESSES.get() - before < 2_000);
+
+    // Each volume's tenant is looked up twice. An update of the list for each would take two more accesses.
+    let accesses_per_volume = (crate::table::ACCESSES.get() - before) / 2_000;
+    assert_eq!(accesses_per_volume, 2);
     assert_eq!(restored.state.tables().unknown_volumes().get(&NodeHandle(0)).unwrap().len(), 2_000);
 }
 

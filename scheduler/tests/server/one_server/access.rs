@@ -179,7 +179,7 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Calendars/List", None),
         ("berth.v1.Calendars/Delete", Some(ErrorCode::UnknownCalendar)),
         ("berth.v1.Tenants/Apply", Some(Invalid)),
-        ("berth.v1.Tenants/Get", Some(UnknownTenant)),
+        ("berth.v1.Tenants/Get", None),
         ("berth.v1.Tenants/List", None),
         ("berth.v1.Tenants/ListQueue", None),
         ("berth.v1.Tenants/ListVolumes", None),

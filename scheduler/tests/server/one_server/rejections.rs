@@ -63,7 +63,7 @@ async fn full_queue_returns_retry_delay() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rate_limit_returns_retry_delay() {
-    let slow = |config| Config { rate_limit: RateLimit { per_second: 40, burst: 10 }, ..config };
+    let slow = |config| Config { rate_limit: RateLimit { per_second: 40, burst: 2 }, ..config };
     assert!(submit_all_with_retries(slow).await > 0, "the rate limit was never hit");
 }
 

@@ -406,7 +406,7 @@ fn expansion_stops_at_the_budget() {
         (job_with_param(&value, &[uses(1_200)]), "an argument, variable or file exceeds"),
         (job_with_param(&value, &vec![uses(8); 5_000]), "exceed 1048576 bytes"),
         (job_with_param(&"${run.dir}".repeat(1_600), &vec![uses(1); 5_000]), "exceed 1048576 bytes"),
-        (job_with_param("x", &vec!["${run.dir}".repeat(2_000); 30]), "exceed 1048576 bytes"),
+        (job_with_param("x", &vec!["${run.dir}".repeat(1_000); 60]), "exceed 1048576 bytes"),
     ];
     for (job, expected) in cases {
         let (failure, work) = failure_and_work(job);
