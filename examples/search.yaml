@@ -4,7 +4,7 @@
 #   authors ------------------^
 #
 # Requires three connections: `berth connection set lake --account ...`, `crm --kind pg` and `search --kind es`.
-# Interrupted steps resume, and searches see the old documents until the new ones are complete.
+# Interrupted tasks resume, and searches see the old documents until the new ones are complete.
 apiVersion: berth/v1
 kind: Job
 name: search

@@ -164,7 +164,7 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
         "a standby must join a cluster; set `server.join` to a token from `berth operator join-token server`";
     report("server.standby", (server.standby && !server.joins_with_token()).then(|| message.to_owned()));
     report("server.members", members(server).err());
-    report("server.id", (server.id == 0).then(|| "member IDs start at 1".to_owned()));
+    report("server.id", (server.id == 0).then(|| "server IDs start at 1".to_owned()));
     let standalone =
         server.members.is_empty() && server.join.is_none() && !server.data_dir.join(KEYS).exists();
     report(

@@ -105,10 +105,10 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
         Ok(metrics) => metrics,
         Err(failure) => return Err(data_dir_in_use(&config.data_dir).unwrap_or(failure)),
     };
-    let keys = config.data_dir.join(KEYS);
     let existing_id = config.data_dir.join(INITIALIZED_MARKER).exists().then_some(config.id);
     let address = config.peer_listen.to_string();
-    let joined = join::server(&keys, &address, existing_id, config.standby, config.join.as_deref()).await?;
+    let joined =
+        join::server(&config.data_dir, &address, existing_id, config.standby, config.join.as_deref()).await?;
     let certificate_paths = config.grpc_certificate.clone().zip(config.grpc_key.clone());
     let settings = scheduler::Config {
         data_dir: config.data_dir.clone(),

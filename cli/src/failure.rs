@@ -254,7 +254,7 @@ mod tests {
     fn tried() -> Vec<ServerFailure> {
         ["a", "b"]
             .map(|host| ServerFailure {
-                endpoint: format!("http://{host}:7070"),
+                endpoint: format!("{host}:7070"),
                 reason: "connection refused".into(),
             })
             .into()
@@ -274,8 +274,8 @@ mod tests {
         let failure = Failure::from(Error::Unreachable { tried: tried() });
         insta::assert_snapshot!(failure.render(false), @r"
         error[E901]: cannot reach any server
-          http://a:7070: connection refused
-          http://b:7070: connection refused
+          a:7070: connection refused
+          b:7070: connection refused
         help: start a server with `berth dev`, or specify one with --server host:port
         ");
         assert_eq!(failure.exit().number(), 7);

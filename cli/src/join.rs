@@ -8,8 +8,9 @@ use std::time::{Duration, SystemTime};
 use berth_agent::servers::save_servers;
 use berth_client::internal::IssuedCertificate;
 use berth_client::{Client, Config, Error, JoinedServer};
-use berth_durable::write_private_file;
+use berth_durable::{create_private_dir, write_private_file};
 use berth_proto::bearer;
+use berth_scheduler::config::KEYS;
 use berth_tls::{CredentialBundle, Credentials, Dialer, HostKey, Identity, Keyring, SignedEpoch};
 use berth_types::id::TokenHash;
 
@@ -161,12 +162,13 @@ async fn join_as_node(
 /// is the server's peer address. A server that was already a member before the cluster enabled TLS passes
 /// `existing_id`, and only obtains credentials.
 pub(crate) async fn server(
-    dir: &Path,
+    data_dir: &Path,
     address: &str,
     existing_id: Option<u64>,
     standby: bool,
     join: Option<&str>,
 ) -> Result<Option<JoinedServer>, Failure> {
+    let dir = &data_dir.join(KEYS);
     let existing_keys = Credentials::open(dir).map_err(credentials_error)?;
     if let Some(keys) = &existing_keys {
         check_cluster(dir, join, keys).await?;
@@ -194,6 +196,11 @@ pub(crate) async fn server(
             None => Ok(None),
         };
     };
+
+    // As a mere parent of the keys, the directory would get the default mode. The keys' own directory is created
+    // only once there is a certificate, because its presence means that the server uses TLS.
+    create_private_dir(data_dir).map_err(|error| Failure::cannot_write(data_dir, &error))?;
+
     let existing_id = existing_id.or(saved.as_ref().map(|member| member.id));
     let key_pair = HostKey::create().map_err(credentials_error)?;
     let (mut credentials, member) = join_token
@@ -214,6 +221,7 @@ pub(crate) async fn server(
     }
     // The new certificate authenticates this server as a member, which lets it fetch the servers' shared
     // keys.
+    create_private_dir(dir).map_err(|error| Failure::cannot_write(dir, &error))?;
     let staging = dir.join(STAGING);
     let keys = Credentials::install(&staging, &key_pair, &credentials).map_err(credentials_error)?;
     let dialer = berth_tls::dialer(keys.fingerprint(), Some(&keys))?;
@@ -268,7 +276,22 @@ pub(crate) fn credentials_error(error: impl std::fmt::Display) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
+
+    #[tokio::test]
+    async fn joining_server_creates_a_private_directory_before_it_uses_the_token() {
+        let home = tempfile::tempdir().unwrap();
+        let data_dir = home.path().join("berth/server");
+        let truncated = JoinToken { servers: vec!["127.0.0.1:1".into()], token: "berth_x.0a".into() }.text();
+
+        let joined = Box::pin(server(&data_dir, "127.0.0.1:2", None, false, Some(&truncated))).await;
+
+        assert!(joined.is_err());
+        assert_eq!(fs::metadata(&data_dir).unwrap().permissions().mode() & 0o777, 0o700);
+        assert!(!data_dir.join(KEYS).exists());
+    }
 
     #[test]
     fn join_token_and_member_file_round_trip() {

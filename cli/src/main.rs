@@ -47,7 +47,7 @@ use berth_transfer_spec::azure;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use clap_complete::CompleteEnv;
 
-use crate::commands::cli::{Cli, help, token_tenant};
+use crate::commands::cli::{Cli, guesses, help, token_tenant};
 
 /// Uses mimalloc, because the system allocator accounted for much of the CPU time in benchmarks. See
 /// `docs/adr/0049`.
@@ -65,14 +65,14 @@ fn main() -> ExitCode {
     if let Some(tenant) = token_tenant::look_up(&args) {
         session::contexts::TOKEN_TENANT.get_or_init(|| tenant);
     }
-    let mut command = help::add_examples(Cli::command());
+    let mut command = help::group_commands(help::add_examples(Cli::command()));
     let parsed = command.try_get_matches_from_mut(&args);
     let key = parsed.as_ref().ok().and_then(supplied_key);
     let cli = match parsed
         .and_then(|matches| Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command)))
     {
         Ok(cli) => cli,
-        Err(error) => return print_usage_error(&error, &args),
+        Err(error) => return print_usage_error(&guesses::add_pointers(error, &command, &args), &args),
     };
     let output = cli.global.output();
     let result = tokio::runtime::Builder::new_multi_thread()

@@ -201,9 +201,10 @@ impl Loader {
             Arc::make_mut(&mut upload).add_file(&path, text.into_bytes())?;
         }
         let specs = export.jobs.into_iter().map(|job| {
-            let name = format!("<spec of {} in {file}>", job.spec["name"].as_str().unwrap_or("a job"));
             let text = with_spec_dir(format!("{:#}", job.spec).into_bytes(), Path::new(Upload::MOUNT_PATH))?;
-            let spec = Spec { warnings: job.warnings, ..self.finish(file, parse(&text, &name)?)? };
+            let parsed =
+                berth_spec::parse_generated(&text, file, job.origins_by_line()).map_err(Failure::spec)?;
+            let spec = Spec { warnings: job.warnings, ..self.finish(file, check_size(parsed)?)? };
             Ok(spec.with_upload(&export.root, Arc::clone(&upload), &text))
         });
         specs.collect()
@@ -346,7 +347,10 @@ pub(crate) fn cannot_read(file: &str, error: &io::Error) -> Failure {
 
 /// Parses a spec and runs the checks that need no cluster.
 fn parse(text: &[u8], name: &str) -> Result<Parsed, Failure> {
-    let parsed = berth_spec::parse(text, name).map_err(Failure::spec)?;
+    check_size(berth_spec::parse(text, name).map_err(Failure::spec)?)
+}
+
+fn check_size(parsed: Parsed) -> Result<Parsed, Failure> {
     match too_large(&parsed.job) {
         Some(violation) => Err(Failure::spec(report(parsed, &[violation]))),
         None => Ok(parsed),
@@ -426,6 +430,35 @@ tasks:
         };
         let found = report(parsed, &[violation]).diagnostics;
         assert_eq!((found[0].span.line, found[0].code.as_str()), (9, "E802"));
+    }
+
+    /// Returns the error for a job that calls a task from another file twice.
+    fn python_error(task_fields: &str, job_fields: &str) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        let tasks = format!("import berth\n@berth.task(\n{task_fields}\n)\ndef work(): pass\n");
+        let flows =
+            format!("import berth, lib\n@berth.job({job_fields})\ndef flow(): lib.work(), lib.work()\n");
+        fs::write(dir.path().join("lib.py"), tasks).unwrap();
+        fs::write(dir.path().join("flows.py"), flows).unwrap();
+
+        let mut loader = Loader::new(Output { format: Default::default() }, None, UploadArgs::default());
+        loader.load(dir.path().join("flows.py").to_str().unwrap()).unwrap_err().render(false)
+    }
+
+    #[test]
+    fn errors_in_python_jobs_show_the_python_line() {
+        let text = python_error("env={},\nretries=3", "");
+        assert!(text.contains("lib.py:4:1") && text.contains("4 | retries=3"), "{text}");
+
+        let text = python_error("", "\ntimeout='soon'");
+        assert!(text.contains("flows.py:3:1"), "{text}");
+    }
+
+    #[test]
+    fn errors_in_python_jobs_show_no_secret() {
+        let text = python_error("retries=3, env={'DB_PASSWORD': 'hunter2hunter2'}", "");
+        assert!(text.contains("lib.py:3:1") && !text.contains("hunter2"), "{text}");
+        assert_eq!(text.matches("[E727]").count(), 1, "{text}");
     }
 
     #[test]

@@ -132,6 +132,12 @@ impl Policy {
         ))
     }
 
+    /// Returns the capabilities that defeat network isolation and are granted to every tenant.
+    pub fn open_network_capabilities(&self) -> impl Iterator<Item = &str> {
+        let open = self.capabilities.iter().filter(|grant| grant.tenants.is_all());
+        open.map(|grant| grant.value.as_str()).filter(|name| matches!(*name, "NET_ADMIN" | "NET_RAW"))
+    }
+
     /// Returns each permission other than ports, with the tenants that have it.
     fn permissions(&self) -> impl Iterator<Item = (Permission, &Tenants)> {
         let listed = |key, value: String| Permission { key, value: Some(value) };
@@ -187,6 +193,13 @@ mod tests {
             let rejection = policy.rejection(&requested, "web").unwrap();
             assert!(rejection.contains(&needed.policy_line("web")), "{rejection}");
         }
+    }
+
+    #[test]
+    fn network_capability_is_open_unless_it_names_its_tenants() {
+        let capabilities = json!(["CHOWN", "NET_RAW", { "name": "NET_ADMIN", "tenants": ["ops"] }]);
+        let policy: Policy = from_value(json!({ "capabilities": capabilities })).unwrap();
+        assert_eq!(Vec::from_iter(policy.open_network_capabilities()), ["NET_RAW"]);
     }
 
     #[test]

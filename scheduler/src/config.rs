@@ -88,16 +88,16 @@ pub enum Bootstrap {
 pub enum Error {
     /// The number of initial members is unsupported. Even numbers are rejected, because the extra member adds
     /// no fault tolerance.
-    #[error("a cluster must have 1, 3 or 5 initial members, not {0}")]
+    #[error("a cluster must have 1, 3 or 5 initial servers, not {0}")]
     Size(usize),
-    #[error("member {0} is not in the list of members")]
+    #[error("server {0} is not in the list of servers")]
     NotListed(MemberId),
-    #[error("duplicate `{0}` in the list of members")]
+    #[error("duplicate `{0}` in the list of servers")]
     Duplicate(String),
-    #[error("member IDs start at 1")]
+    #[error("server IDs start at 1")]
     ZeroId,
     /// An initial member's address has no fixed port, so its peers could not connect to it.
-    #[error("initial members need a fixed port, but member {0} has none")]
+    #[error("initial servers need a fixed port, but server {0} has none")]
     NoPort(MemberId),
     /// The node lease is so short that healthy nodes would be declared lost.
     #[error("the node lease must last at least three heartbeat intervals")]

@@ -84,7 +84,7 @@ impl Collector for RaftCollector {
         let help = "Number of times that the election timeout is doubled because elections failed";
         gauge(e, "election_backoff_level", help, read(&raft.election_backoff))?;
         let help =
-            "Members that do not respond to the leader or whose logs do not advance; 0 on other servers";
+            "Servers that do not respond to the leader or whose logs do not advance; 0 on other servers";
         gauge(e, "unhealthy_members", help, read(&raft.unhealthy_members))?;
         let help = "Other servers to which this server cannot connect";
         gauge(e, "unreachable_peers", help, read(&raft.unreachable_peers))?;

@@ -430,7 +430,7 @@ impl Log {
         let is_transferring = self.node.status().borrow().transferring;
         match error {
             ProposeError::Busy { .. } if is_transferring => {
-                detail(ErrorCode::NotLeader, "this member is transferring leadership")
+                detail(ErrorCode::NotLeader, "this server is transferring leadership")
             }
             error => propose_error_detail(error),
         }
@@ -514,7 +514,7 @@ impl Log {
             let _ = timeout_at(deadlines.leader, status.wait_for(settled)).await;
         }
         let term = status.borrow().leader_ready_term;
-        term.ok_or_else(|| detail(ErrorCode::NotLeader, "this member is not the leader"))
+        term.ok_or_else(|| detail(ErrorCode::NotLeader, "this server is not the leader"))
     }
 }
 

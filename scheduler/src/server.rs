@@ -162,13 +162,14 @@ impl Server {
     ) -> Result<Server, StartError> {
         config.validate()?;
         let tasks = tasks.group();
-        let data_dir = DataDir::open(&config.data_dir)?;
-        // Restrict the directory's permissions. The log contains every tenant's specs, and an existing
-        // directory may be readable by others.
-        let private = fs::Permissions::from_mode(0o700);
-        if let Err(error) = fs::set_permissions(&config.data_dir, private) {
-            tracing::warn!(%error, "cannot restrict the data directory's permissions; other users may be able to read it");
+
+        // The log contains every tenant's specs, and an existing directory may be readable by others. If it cannot
+        // be restricted, `DataDir::open` warns.
+        if config.data_dir.is_dir() {
+            let _ = fs::set_permissions(&config.data_dir, fs::Permissions::from_mode(0o700));
         }
+
+        let data_dir = DataDir::open(&config.data_dir)?;
         StateHashCheck::check(&config.data_dir)?;
         restore::check_finished(&config.data_dir)?;
         let keys = keys::open(&config)?;

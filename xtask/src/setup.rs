@@ -63,6 +63,8 @@ pub(crate) enum Prerequisite {
     Chromium,
     OidcProvider,
     Python,
+    /// The newest version of Python that the SDK is tested with.
+    NewestPython,
     /// uv and the system's Python, for `python` tasks.
     Uv,
     GoAndNode,
@@ -177,6 +179,9 @@ impl Environment {
             Postgres => ("BERTH_TEST_POSTGRES", stores::postgres(host)?),
             Patroni => ("BERTH_TEST_PATRONI", patroni(host)?),
             Grpcurl => ("BERTH_TEST_GRPCURL", packages::conda(host, &["grpcurl=1.9.3"])?.join("bin/grpcurl")),
+            NewestPython => {
+                ("BERTH_TEST_NEWEST_PYTHON", packages::conda(host, &["python=3.14"])?.join("bin/python"))
+            }
             Etcd => ("BERTH_TEST_ETCD", packages::conda(host, &["etcd=3.4"])?.join("bin/etcd")),
             MariaDbClients => return host.require(&[("mariadb-dump", "mariadb-client")]),
             MariaDb => ("BERTH_TEST_MARIADB", stores::mariadb(host)?),

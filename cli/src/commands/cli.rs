@@ -1,5 +1,6 @@
-//! The top level of the command line: its subcommands, its help, and the default tenant.
+//! The top level of the command line: its subcommands, its help, pointers for guesses, and the default tenant.
 
+pub(crate) mod guesses;
 pub(crate) mod help;
 pub(crate) mod token_tenant;
 

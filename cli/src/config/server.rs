@@ -39,10 +39,10 @@ pub(crate) struct Server {
     pub(crate) data_dir: PathBuf,
     /// Cluster name. The cluster ID is derived from it when the cluster first starts.
     pub(crate) cluster: String,
-    /// Member ID of this server.
+    /// ID of this server.
     pub(crate) id: u64,
-    /// Initial members, as `ID=HOST:PORT` with their peer addresses. Empty for a single-server cluster. On
-    /// later starts, the addresses to try for members that do not respond at their recorded ones.
+    /// Initial servers, as `ID=HOST:PORT` with their peer addresses. Empty for a single-server cluster. On
+    /// later starts, the addresses to try for servers that do not respond at their recorded ones.
     pub(crate) members: Vec<String>,
     /// Join token from `berth operator join-token`, used when the server first joins a cluster. For a cluster
     /// without TLS, the cluster ID printed by `berth operator add`.
@@ -175,7 +175,7 @@ pub(crate) fn members(server: &Server) -> Result<Vec<(u64, String)>, String> {
         return Ok(members);
     }
     if ![1, 3, 5].contains(&members.len()) {
-        return Err(format!("a cluster must start with 1, 3 or 5 members, not {}", members.len()));
+        return Err(format!("a cluster must start with 1, 3 or 5 servers, not {}", members.len()));
     }
     if !members.iter().any(|(id, _)| *id == server.id) {
         return Err(format!("this server's ID, {}, is not in the list", server.id));
@@ -187,7 +187,7 @@ pub(crate) fn members(server: &Server) -> Result<Vec<(u64, String)>, String> {
 pub(crate) fn listed_members(server: &Server) -> Result<Vec<(u64, String)>, String> {
     let mut members = Vec::new();
     for text in &server.members {
-        let invalid = || format!("invalid member `{text}`: expected ID=HOST:PORT, such as 1=10.0.0.1:7071");
+        let invalid = || format!("invalid server `{text}`: expected ID=HOST:PORT, such as 1=10.0.0.1:7071");
         let (id, address) = text.split_once('=').ok_or_else(invalid)?;
         let id: u64 = id.trim().parse().ok().filter(|&id| id > 0).ok_or_else(invalid)?;
         let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;

@@ -84,7 +84,7 @@ impl Survey {
         match client.members().await {
             Ok(members) => survey.members = members,
             Err(Error::NoLeader { .. } | Error::Unreachable { .. }) => survey.has_leader = false,
-            Err(error) => survey.record_error("the members", &error, CollectError::Failed),
+            Err(error) => survey.record_error("the servers", &error, CollectError::Failed),
         }
         survey.query_servers(client.config(), config.endpoints.clone()).await;
         let others = survey.members.iter().filter(|member| !survey.has_responded(member.id));

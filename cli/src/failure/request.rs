@@ -113,7 +113,7 @@ fn not_found_help(what: ObjectKind) -> Option<&'static str> {
         ObjectKind::Task => {
             Some("list tasks with `berth run show RUN`; for `berth exec`, put the command after `--`")
         }
-        ObjectKind::Member => Some("list members with `berth operator members`"),
+        ObjectKind::Member => Some("list servers with `berth operator members`"),
         ObjectKind::Notification => Some("list notifications with `berth notify deliveries`"),
         ObjectKind::Secret => {
             Some("list secrets with `berth secret list`, or create one with `berth secret set NAME`")

@@ -175,7 +175,7 @@ fn screen(
     let mut lines = vec![berth_spec::escape(&head)];
     lines.extend(view::steps(shown, now_ms).lines().map(str::to_owned));
     if shown.len() < run.steps.len() {
-        lines.push(format!("{} of {} steps", shown.len(), run.steps.len()));
+        lines.push(format!("{} of {} tasks", shown.len(), run.steps.len()));
     }
     lines.extend(task_progress);
     lines.iter().map(|line| berth_spec::truncate(line, width.saturating_sub(1)).to_owned()).collect()

@@ -8,7 +8,7 @@ use crate::output::{Format, Output};
 use crate::session::contexts::{self, SERVER_VARIABLE};
 
 /// The server address to use when none is configured and no server is running on this host.
-pub(crate) const DEFAULT_SERVER: &str = "http://127.0.0.1:7070";
+pub(crate) const DEFAULT_SERVER: &str = "127.0.0.1:7070";
 /// Environment variable that holds the token. There is no flag for it, because other users can read a
 /// process's arguments.
 pub(crate) const TOKEN_VARIABLE: &str = "BERTH_TOKEN";

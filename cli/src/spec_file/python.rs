@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::{env, fs};
 
+use berth_spec::{Origin, Source, Span};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -37,6 +38,58 @@ pub(super) struct Export {
 pub(super) struct ExportedJob {
     pub(super) spec: Value,
     pub(super) warnings: Vec<String>,
+    /// Where each value of the spec is set, by a pointer such as `/tasks/0/retry`.
+    origins: BTreeMap<String, ExportedOrigin>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ExportedOrigin {
+    file: PathBuf,
+    line: u32,
+    column: u32,
+    length: u32,
+}
+
+impl ExportedJob {
+    /// Returns the origin of each line of the pretty-printed spec.
+    pub(super) fn origins_by_line(&self) -> BTreeMap<u32, Origin> {
+        let mut pointers = Vec::new();
+        push_line_pointers(&self.spec, "", &mut pointers);
+
+        let mut programs = BTreeMap::new();
+        let mut origins = BTreeMap::new();
+        for (number, pointer) in (1..).zip(&pointers) {
+            let Some(origin) = self.origins.get(pointer) else { continue };
+            let source = programs.entry(&origin.file).or_insert_with(|| read_program(&origin.file)).clone();
+            let span = Span { line: origin.line, column: origin.column, length: origin.length };
+            origins.insert(number, Origin { source, span });
+        }
+        origins
+    }
+}
+
+/// Appends a pointer for each line of a pretty-printed value.
+fn push_line_pointers(value: &Value, pointer: &str, pointers: &mut Vec<String>) {
+    pointers.push(pointer.to_owned());
+    let opened = pointers.len();
+
+    for (key, member) in value.as_object().into_iter().flatten() {
+        push_line_pointers(member, &format!("{pointer}/{key}"), pointers);
+    }
+    for (index, item) in value.as_array().into_iter().flatten().enumerate() {
+        push_line_pointers(item, &format!("{pointer}/{index}"), pointers);
+    }
+
+    // A closing bracket has its own line, unless the collection is empty.
+    if pointers.len() > opened {
+        pointers.push(pointer.to_owned());
+    }
+}
+
+/// Reads a Python file for excerpts. If that fails, messages have only its name and the line number.
+fn read_program(file: &Path) -> Source {
+    let name = file.strip_prefix(env::current_dir().unwrap_or_default()).unwrap_or(file);
+    Source::new(name.display().to_string(), fs::read_to_string(file).unwrap_or_default())
 }
 
 /// Inspects and evaluates Python files.
@@ -159,15 +212,7 @@ fn run(command: &mut Command, file: &str) -> Result<Output, Failure> {
     if output.status.success() {
         return Ok(output);
     }
-    let printed = printed(&output);
-    let failure = cannot_load(file, &format!("{program} failed ({})\n{printed}", output.status));
-    if printed.contains("ModuleNotFoundError") {
-        return Err(failure.help(
-            "declare the package in pyproject.toml, requirements.txt or the file's PEP 723 metadata; then install \
-             it for this interpreter, or let uv do so by running berth without a virtualenv",
-        ));
-    }
-    Err(failure)
+    Err(cannot_load(file, &format!("{program} failed ({})\n{}", output.status, printed(&output))))
 }
 
 fn printed(output: &Output) -> String {

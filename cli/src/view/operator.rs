@@ -67,7 +67,7 @@ pub(crate) fn member_ids(ids: &[u64]) -> String {
 
 /// The status of each server, or the error if it did not respond.
 pub(crate) fn status(responses: &[(String, Result<StatusReply, Error>)]) -> String {
-    let mut table = Table::new(["SERVER", "MEMBER", "ROLE", "TERM", "COMMITTED", "APPLIED", "UP", "STATE"])
+    let mut table = Table::new(["SERVER", "ID", "ROLE", "TERM", "COMMITTED", "APPLIED", "UP", "STATE"])
         .right([1, 3, 4, 5]);
     let mut totals = None;
     let mut alarms = String::new();
@@ -188,23 +188,23 @@ mod tests {
             ..healthy.clone()
         };
         let tried =
-            vec![ServerFailure { endpoint: "http://c:7070".into(), reason: "connection refused".into() }];
+            vec![ServerFailure { endpoint: "server-c:7070".into(), reason: "connection refused".into() }];
         let responses = [
-            ("http://a:7070".to_owned(), Ok(healthy)),
-            ("http://b:7070".to_owned(), Ok(full)),
-            ("http://c:7070".to_owned(), Err(Error::Unreachable { tried })),
+            ("server-a:7070".to_owned(), Ok(healthy)),
+            ("server-b:7070".to_owned(), Ok(full)),
+            ("server-c:7070".to_owned(), Err(Error::Unreachable { tried })),
         ];
         insta::assert_snapshot!(status(&responses), @r"
-        SERVER         MEMBER  ROLE    TERM  COMMITTED  APPLIED  UP     STATE
-        http://a:7070       1  leader     3        120      120  1m05s  healthy
-        http://b:7070       2  voter      3        120      120  1m05s  alarm, leader is 1
-        http://c:7070       -  -          -          -        -  -      connection refused
+        SERVER         ID  ROLE    TERM  COMMITTED  APPLIED  UP     STATE
+        server-a:7070   1  leader     3        120      120  1m05s  healthy
+        server-b:7070   2  voter      3        120      120  1m05s  alarm, leader is 1
+        server-c:7070   -  -          -          -        -  -      connection refused
 
         cluster 7zq0: nodes ready 2, runs active 1, tasks running 8, waiting 4
         by default, tasks keep running for 10m on a disconnected node
         a maintenance window is active and ends in 1h; to end it now: berth operator maintenance --end
 
-        http://b:7070: the disk is almost full
+        server-b:7070: the disk is almost full
         ");
     }
 

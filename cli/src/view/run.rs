@@ -103,6 +103,9 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         }
     }
     text.push_str(&warnings(&run.steps));
+    for warning in run.retries.iter().flat_map(|retries| &retries.warnings) {
+        text.push_str(&format!("\nwarning: {}\n", berth_spec::escape(warning)));
+    }
     text.push_str(&super::control::paragraphs(run, now_ms));
     let mut after_lines = true;
     for failed in failed {
@@ -157,7 +160,7 @@ pub(crate) fn wait_reason(run: &RunView) -> Option<&WaitReason> {
 
 /// Renders one row per step, with its task counts and why it is waiting or has failed.
 pub(crate) fn steps(steps: &[StepView], now_ms: u64) -> String {
-    let mut table = Table::new(["STEP", "STATE", "DONE", "RUNNING", "READY", "RETRY", "FAILED", "WHY"])
+    let mut table = Table::new(["TASK", "STATE", "DONE", "RUNNING", "READY", "RETRY", "FAILED", "WHY"])
         .right([2, 3, 4, 5, 6]);
     for step in steps {
         let number = |n: u32| if n == 0 { "-".to_owned() } else { n.to_string() };
@@ -177,7 +180,7 @@ pub(crate) fn steps(steps: &[StepView], now_ms: u64) -> String {
 
 /// Renders one row per step of a finished run, without the counts of running and waiting tasks.
 fn finished_steps(steps: &[StepView], now_ms: u64) -> String {
-    let mut table = Table::new(["STEP", "STATE", "DONE", "FAILED", "WHY"]).right([2, 3]);
+    let mut table = Table::new(["TASK", "STATE", "DONE", "FAILED", "WHY"]).right([2, 3]);
     for step in steps {
         table.row([
             if step.array { format!("{}[]", step.name) } else { step.name.clone() },

@@ -32,7 +32,7 @@ pub(crate) fn plan(plan: &PlanReply) -> String {
 }
 
 pub(crate) fn queue(steps: &[QueuedStep], now_ms: u64) -> String {
-    let mut table = Table::new(["JOB", "RUN", "TASK", "TASKS", "PRIORITY", "AGE", "WHY"]).right([3, 4, 5]);
+    let mut table = Table::new(["JOB", "RUN", "TASK", "READY", "PRIORITY", "AGE", "WHY"]).right([3, 4, 5]);
     for step in steps {
         table.row([
             format!("{}/{}", step.tenant, step.job),

@@ -26,6 +26,9 @@ use crate::page::Page;
 /// The embedded Markdown files, as (path relative to `docs/`, contents).
 pub static SOURCES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/sources.rs"));
 
+/// The embedded screenshots and diagrams, in the same form.
+static IMAGES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/images.rs"));
+
 const ASSETS: [(&str, &str); 4] = [
     ("base.css", include_str!("../../../scheduler/web/ui/style/base.css")),
     ("icon.svg", include_str!("../../../scheduler/web/ui/icon.svg")),
@@ -34,12 +37,15 @@ const ASSETS: [(&str, &str); 4] = [
 ];
 
 /// Renders the site. Returns the contents of each file, keyed by path.
-pub fn files() -> BTreeMap<String, String> {
+pub fn files() -> BTreeMap<String, Vec<u8>> {
     let pages = pages(SOURCES);
     let navigation = Navigation::new(&pages);
     let documents = pages.iter().map(|page| (page.path.clone(), layout::document(page, &navigation)));
     let assets = ASSETS.map(|(path, text)| (path.to_owned(), text.to_owned()));
-    documents.chain(assets).chain([("sections.js".to_owned(), search_index(&pages))]).collect()
+    let texts = documents.chain(assets).chain([("sections.js".to_owned(), search_index(&pages))]);
+
+    let images = IMAGES.iter().map(|&(path, bytes)| (path.to_owned(), bytes.to_vec()));
+    texts.map(|(path, text)| (path, text.into_bytes())).chain(images).collect()
 }
 
 /// Renders each source, plus an index page for each directory that has no README.

@@ -36,11 +36,12 @@ impl Target {
     }
 }
 
-/// Returns the site path for a Markdown file or a directory.
+/// Returns the site path for a Markdown file, an image or a directory.
 pub(crate) fn page_path(source: &str) -> String {
     match source.strip_suffix(".md") {
         Some(stem) if stem.ends_with("README") => parent_index(source),
         Some(stem) => format!("{stem}.html"),
+        None if matches!(source.rsplit_once('.'), Some((_, "png" | "svg"))) => source.to_owned(),
         None => format!("{source}/{HOME}"),
     }
 }

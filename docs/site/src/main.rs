@@ -19,9 +19,9 @@ fn main() -> ExitCode {
 }
 
 fn write(dir: &Path) -> io::Result<()> {
-    berth_site::files().into_iter().try_for_each(|(path, text)| {
+    berth_site::files().into_iter().try_for_each(|(path, contents)| {
         let path = dir.join(path);
         fs::create_dir_all(path.parent().unwrap_or(dir))?;
-        fs::write(path, text)
+        fs::write(path, contents)
     })
 }

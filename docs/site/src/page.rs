@@ -43,6 +43,9 @@ impl Page {
                 Event::Start(Tag::Link { dest_url, .. }) => {
                     Event::Html(page.link(Target::resolve(&dest_url, source), up_to(TagEnd::Link)).into())
                 }
+                Event::Start(Tag::Image { dest_url, .. }) => {
+                    Event::Html(page.image(Target::resolve(&dest_url, source), up_to(TagEnd::Image)).into())
+                }
                 Event::Start(Tag::CodeBlock(kind)) => {
                     Event::Html(page.code(&kind, &up_to(TagEnd::CodeBlock)).into())
                 }
@@ -104,11 +107,29 @@ impl Page {
                 format!(r#"<abbr title="{} in the source">{inner}</abbr>"#, escape(path))
             }
         };
+        self.record_link(label, target);
+        html
+    }
+
+    /// Renders an image as a link to its full size. The Content Security Policy blocks images from outside
+    /// the site, so those become plain links.
+    fn image(&mut self, target: Target, inner: Vec<Event<'_>>) -> String {
+        let Target::Site(path) = &target else {
+            return self.link(target, inner);
+        };
+
+        let description: String = inner.iter().map(plain).collect();
+        let url = format!("{}{}", link::root_from(&self.path), escape(path));
+        let html = format!(r#"<a href="{url}"><img src="{url}" alt="{}"></a>"#, escape(&description));
+        self.record_link(description, target);
+        html
+    }
+
+    fn record_link(&mut self, label: String, target: Target) {
         self.index(&label);
         if let Some(section) = self.sections.last_mut() {
             section.links.push((label, target));
         }
-        html
     }
 
     fn code(&mut self, kind: &CodeBlockKind<'_>, inner: &[Event<'_>]) -> String {

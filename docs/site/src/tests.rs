@@ -19,6 +19,7 @@ fn problems(sources: &[(&str, &str)]) -> Vec<String> {
 
 fn broken_links(page: &Page, pages: &[Page]) -> Vec<String> {
     let exists = |target: &Target| match target {
+        Target::Site(link) if IMAGES.iter().any(|&(path, _)| path == link.as_str()) => true,
         Target::Site(link) => {
             let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
             pages.iter().any(|page| page.path == path && (anchor.is_empty() || page.has_anchor(anchor)))
@@ -61,6 +62,16 @@ fn detects_broken_links_and_unlisted_pages() {
         "lost.html is not listed in docs/README.md",
     ];
     assert_eq!(problems(&sources), expected);
+}
+
+#[test]
+fn embeds_images_and_detects_missing_ones() {
+    let page =
+        Page::render("guides/a.md", "# A\n![A \"run\"](../images/run.png) ![gone](../images/gone.svg)");
+
+    assert!(page.html.contains(r#"<img src="../images/run.png" alt="A &quot;run&quot;">"#), "{}", page.html);
+    assert_eq!(broken_links(&page, &[]), ["guides/a.html: broken link `gone`"]);
+    assert!(files()["images/run.png"].starts_with(b"\x89PNG"));
 }
 
 #[test]

@@ -173,9 +173,10 @@ fn is_untouched(path: &Path, copy: &Metadata, original: &Metadata) -> bool {
     copy.is_file() && copy.len() == original.len() && copy.modified().ok() == Some(copy_time(path, original))
 }
 
-/// Returns true for Python's bytecode, and for `~/.cache`: the working directory is also `HOME`.
-fn is_cache(path: &Path) -> bool {
-    path.ends_with(PYCACHE) || path == Path::new(".cache")
+/// Returns true for Python's bytecode, and for hidden entries of the working directory and their contents. That
+/// directory is also `HOME`, where tools keep their own files under such names.
+fn belongs_to_tool(path: &Path) -> bool {
+    path.ends_with(PYCACHE) || path.as_os_str().as_bytes().starts_with(b".")
 }
 
 fn open_dir(parent: &File, name: &OsStr) -> Option<File> {
@@ -246,7 +247,10 @@ impl Comparison {
                 self.add(Difference::Unchecked, &path);
                 return;
             }
-            match entry_metadata(dir, name).filter(|_| !is_cache(&path)) {
+            if belongs_to_tool(&path) {
+                continue;
+            }
+            match entry_metadata(dir, name) {
                 Some(new) if new.is_dir() => self.compare_subdir(dir, &path),
                 Some(new) if !self.outputs.contains(&new.ino()) => self.add(Difference::Created, &path),
                 Some(_) | None => {}
@@ -387,13 +391,14 @@ mod tests {
             "./tool; grep -q own given; test ! -e .berth-pins; touch scratch; rm scratch; mkdir empty";
         assert_eq!(run(script), (None, "given ".to_owned()));
         assert_eq!(run("mkdir -p out/__pycache__ .cache; touch out/__pycache__/a .cache/b").0, None);
+        assert_eq!(run("mkdir -p .dbt .config/a; touch .dbt/hint_ts.json .config/a/b .wget-hsts").0, None);
     }
 
     #[test]
     fn names_every_kind_of_write() {
         for (script, expected) in [
             ("touch out/1.csv", "out/1.csv"),
-            ("mkdir -p .state/a; touch .state/a/b", ".state/a/b"),
+            ("mkdir -p state/a; touch state/a/b", "state/a/b"),
             ("echo 2 > rates", "rates (changed)"),
             ("echo 2 > new; mv new rates", "rates (changed)"),
             ("cp -p twin rates", "rates (changed)"),

@@ -40,11 +40,23 @@ pub(crate) trait Session {
 
     fn commit(&mut self) -> Result<(), Error>;
 
+    /// Gives up the transaction after an error. No statement may follow this call.
+    fn abandon(&mut self) -> Rollback {
+        Rollback::Complete
+    }
+
     /// Asks the server whether a transaction is open. No statement may follow this call.
     fn has_open_transaction(&mut self) -> Result<bool, Error>;
 
     /// Returns a function that asks the server to cancel the running statement, from another thread.
     fn canceller(&self) -> Box<dyn Fn() + Send>;
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Rollback {
+    Complete,
+    /// The server has reported that it cannot undo some changes.
+    Partial,
 }
 
 pub(crate) enum Receipt {
@@ -152,7 +164,14 @@ impl Script {
             self.run_without_transaction(&mut *session, &connection, log)
         };
         drop(running);
-        result.map_err(|error| if shutdown::is_requested() { stopped() } else { error })
+
+        result.map_err(|error| {
+            let error = if shutdown::is_requested() { stopped() } else { error };
+            if self.transaction && session.abandon() == Rollback::Partial {
+                return partly_applied(&error);
+            }
+            error
+        })
     }
 
     fn connect(&self, dir: &Path, kind: Option<&str>) -> Result<Box<dyn Session>, Error> {
@@ -272,6 +291,15 @@ pub(crate) fn interrupted() -> Error {
         "a statement has ended the task's transaction, so only some statements may have taken effect; check the data, \
          remove that statement, and start a new run",
     )
+}
+
+/// Returns an error that is not retried, because another attempt would repeat the changes that remain.
+fn partly_applied(cause: &Error) -> Error {
+    let message = format!(
+        "{cause}; changes to tables without transactions, such as MyISAM tables, were not rolled back; undo \
+         them before you retry"
+    );
+    Error::new(Kind::Rejected, message)
 }
 
 fn stopped() -> Error {

@@ -116,10 +116,27 @@ pub trait Source: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Returns who may read the listed directory itself, if it is known to be closed to other users.
+    fn private_root(&self) -> Option<PrivateRoot> {
+        None
+    }
+
+    /// Returns the name of this host if the files are on its own disk, so that their path means other files elsewhere.
+    fn host(&self) -> Option<String> {
+        None
+    }
+
     /// Returns a reference with which another service can read the file, for [`Sink::copy_from`].
     fn reference(&self, _: &Entry) -> Result<Option<Reference>, Error> {
         Ok(None)
     }
+}
+
+/// The result of [`Source::private_root`]. Such a directory is often all that protects the files in it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct PrivateRoot {
+    pub mode: u32,
+    pub owner: Owner,
 }
 
 /// The result of [`Source::read_current`].

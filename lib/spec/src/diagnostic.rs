@@ -3,13 +3,15 @@
 mod render;
 pub(crate) mod wording;
 
+use std::collections::BTreeSet;
+
 use berth_transfer_spec::azure;
 use berth_types::name::pluralize;
 use serde::Serialize;
 
 use crate::code::{Code, Severity};
 use crate::limits::DIAGNOSTICS_MAX;
-use crate::syntax::source::{Source, Span};
+use crate::syntax::source::{Origin, Source, Span};
 use wording::escape;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,7 +131,17 @@ impl Report {
     /// Sorts the diagnostics by position, removes duplicates and keeps at most [`DIAGNOSTICS_MAX`].
     pub fn new(source: Source, mut diagnostics: Vec<Diagnostic>) -> Report {
         diagnostics.sort_by(|a, b| (a.span, a.code, &a.message).cmp(&(b.span, b.code, &b.message)));
-        diagnostics.dedup_by(|a, b| (a.span, a.code, &a.message) == (b.span, b.code, &b.message));
+
+        // One line of a program can generate the same mistake in many tasks.
+        let mut seen = BTreeSet::new();
+        diagnostics.retain(|diagnostic| {
+            let place = match source.origin(diagnostic.span) {
+                Some(origin) => (origin.source.name(), origin.span),
+                None => (source.name(), diagnostic.span),
+            };
+            seen.insert((place, diagnostic.code, diagnostic.message.clone()))
+        });
+
         let unlisted = diagnostics.len().saturating_sub(DIAGNOSTICS_MAX);
         if unlisted > 0 {
             // Drop warnings before errors.
@@ -173,7 +185,10 @@ impl Report {
     pub fn render(&self, color: bool) -> String {
         let mut text = String::new();
         for diagnostic in &self.diagnostics {
-            text.push_str(&diagnostic.render(&self.source, color));
+            text.push_str(&match self.at_origin(diagnostic) {
+                Some((moved, program)) => moved.render(&program, color),
+                None => diagnostic.render(&self.source, color),
+            });
             text.push('\n');
         }
         text.push_str(&self.summary());
@@ -195,8 +210,36 @@ impl Report {
             "errors": self.count(Severity::Error),
             "warnings": self.count(Severity::Warning),
             "unlisted": self.unlisted,
-            "diagnostics": self.diagnostics.iter().map(Diagnostic::to_json).collect::<Vec<_>>(),
+            "diagnostics": self.diagnostics_to_json(),
         })
+    }
+
+    /// Returns the diagnostics as JSON. Those of a generated spec also have the `file` of their origin.
+    pub fn diagnostics_to_json(&self) -> Vec<serde_json::Value> {
+        let to_json = |diagnostic: &Diagnostic| {
+            let Some((moved, program)) = self.at_origin(diagnostic) else { return diagnostic.to_json() };
+            let mut json = moved.to_json();
+            json["file"] = program.name().into();
+            json
+        };
+        self.diagnostics.iter().map(to_json).collect()
+    }
+
+    /// Moves a diagnostic of a generated spec to the program that produced it, and returns that program too.
+    fn at_origin(&self, diagnostic: &Diagnostic) -> Option<(Diagnostic, Source)> {
+        let Origin { source: program, span } = self.source.origin(diagnostic.span)?;
+        let related = diagnostic.related.iter().filter_map(|related| {
+            let origin = self.source.origin(related.span)?;
+            let is_same_file = origin.source.name() == program.name();
+            is_same_file.then(|| Related { span: origin.span, label: related.label.clone() })
+        });
+        let moved = Diagnostic { span: *span, related: related.collect(), ..diagnostic.clone() };
+
+        // A secret's position in the program is unknown, so any excerpt could show it.
+        if self.diagnostics.iter().any(|other| !other.hidden.is_empty()) {
+            return Some((moved, Source::new(program.name(), "")));
+        }
+        Some((moved, program.clone()))
     }
 }
 

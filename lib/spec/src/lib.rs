@@ -38,12 +38,12 @@ mod write;
 
 pub use crate::diagnostic::wording::{escape, nearest};
 pub use crate::diagnostic::{Diagnostic, Related, Report};
-pub use crate::parse::{Parsed, is_spec, parse, too_long};
+pub use crate::parse::{Parsed, is_spec, parse, parse_generated, too_long};
 pub use crate::schema::explain::{NoSuchField, explain, field_paths};
 pub use crate::schema::{json_schema, reference};
 pub use crate::shape::job::TODO;
 pub use crate::shape::standalone::{ParseValueError, parse_amount, parse_duration};
-pub use crate::syntax::source::{Source, Span};
+pub use crate::syntax::source::{Origin, Source, Span};
 pub use crate::tenants::parse_tenants;
 pub use crate::width::truncate;
 pub use crate::write::diff::{Change, changes};

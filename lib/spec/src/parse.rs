@@ -1,5 +1,6 @@
 //! The parser's entry point: turns a document into a `JobSpec` or a report of all its errors.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_types::job_spec::rules::Violation;
@@ -16,7 +17,7 @@ use crate::diagnostic::{Diagnostic, Report};
 use crate::fields::JobFields;
 use crate::reader::Reader;
 use crate::shape::{Shape, job};
-use crate::syntax::source::{self, Source, Span};
+use crate::syntax::source::{self, Origin, Source, Span};
 use crate::syntax::tree::{Node, Value};
 use crate::syntax::yaml::{self, Documents};
 use crate::write::count_field;
@@ -37,10 +38,20 @@ pub struct Parsed {
 /// # Errors
 /// If the text is invalid, returns a report of all diagnostics, in source order.
 pub fn parse(text: &[u8], name: &str) -> Result<Parsed, Report> {
-    let source = source::decode(text, name).map_err(|error| {
+    parse_generated(text, name, BTreeMap::new())
+}
+
+/// Parses a spec that a program has generated. Reports show the `origins` of its lines, which are numbered from 1.
+///
+/// # Errors
+/// The same as for [`parse()`].
+pub fn parse_generated(text: &[u8], name: &str, origins: BTreeMap<u32, Origin>) -> Result<Parsed, Report> {
+    let mut source = source::decode(text, name).map_err(|error| {
         let (source, error) = *error;
         Report::new(source, vec![error])
     })?;
+    source.set_origins(origins);
+
     let documents = yaml::read(&source);
     let mut reader = Reader::new(&source);
     let job = read(&documents, &mut reader);

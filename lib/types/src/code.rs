@@ -154,7 +154,7 @@ codes! {
     /// The object's current state does not allow the operation. For example, a node cannot be removed while
     /// it is running tasks.
     Conflict = "E809", "not allowed in the current state",
-        "Complete the step that the message describes, then retry.";
+        "Do what the message describes, then retry.";
     /// The membership change would cause the cluster to lose quorum, or another membership change is in
     /// progress.
     Membership = "E810", "unsafe membership change",

@@ -332,7 +332,7 @@ impl fmt::Display for WaitReason {
             WaitReason::MaxParallel { limit } => {
                 write!(
                     f,
-                    "the array or group has reached its `max_parallel` of {limit}; an item must finish first"
+                    "the array or group has reached its `max_parallel` of {limit}; an index must finish first"
                 )
             }
             WaitReason::Retry { at, after, message } if message.is_empty() => {

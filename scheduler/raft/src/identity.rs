@@ -42,7 +42,7 @@ pub struct Identity {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("invalid member identity")]
+#[error("invalid server identity")]
 pub struct InvalidIdentityError;
 
 impl Identity {

@@ -134,7 +134,7 @@ impl Node {
         guard_against_poison(&mut opened, &config.directory)?;
         let identity = opened.identity.clone();
         if !opened.start.awaiting_handshake.is_empty() {
-            tracing::info!(members = ?opened.start.awaiting_handshake, "waiting for a handshake with these initial members");
+            tracing::info!(members = ?opened.start.awaiting_handshake, "waiting for a handshake with these initial servers");
         }
         let log = Arc::new(opened.log);
         let snapshots = Arc::new(opened.snapshots);
@@ -306,20 +306,20 @@ pub enum StartError {
 #[derive(Debug, thiserror::Error)]
 pub enum FatalError {
     /// A log write failed. The member has acknowledged only durable entries.
-    #[error("cannot write the Raft log; this member is stopping and can be restarted")]
+    #[error("cannot write the Raft log; this server is stopping and can be restarted")]
     Log(#[source] log::Error),
-    #[error("cannot read or write a snapshot; this member is stopping")]
+    #[error("cannot read or write a snapshot; this server is stopping")]
     Snapshots(#[source] snapshots::Error),
     #[error(transparent)]
     TooOld(TooOldError),
     /// The log records that this member was removed from the cluster.
     #[error(
-        "member {member} was removed from the cluster; to add this host again, empty its data \
+        "server {member} was removed from the cluster; to add this host again, empty its data \
          directory and rejoin with a token from `berth operator join-token server`"
     )]
     Removed { member: MemberId },
     /// A peer reported that this member may no longer use its ID.
-    #[error("member {by} rejected this member")]
+    #[error("server {by} rejected this server")]
     Rejected {
         by: MemberId,
         #[source]

@@ -59,16 +59,16 @@ const PING_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum Error {
     #[error("no leader is currently known")]
     NoLeader,
-    #[error("unknown member {0}")]
+    #[error("unknown server {0}")]
     UnknownMember(MemberId),
     /// The member timed out or lost leadership. The request may have been processed.
-    #[error("member {member} did not respond or lost leadership")]
+    #[error("server {member} did not respond or lost leadership")]
     NoResponse { member: MemberId },
     /// The queue for this member is full. The request was not sent.
-    #[error("too many requests are queued for member {member}")]
+    #[error("too many requests are queued for server {member}")]
     Overloaded { member: MemberId },
     /// The member rejected the request, or the connection failed.
-    #[error("request to member {member} failed")]
+    #[error("request to server {member} failed")]
     Failed {
         member: MemberId,
         #[source]
@@ -205,7 +205,7 @@ impl Transport {
         let endpoint = match endpoint(&address) {
             Ok(endpoint) => endpoint,
             Err(error) => {
-                tracing::error!(peer = id, address, %error, "invalid member address");
+                tracing::error!(peer = id, address, %error, "invalid server address");
                 return None;
             }
         };
@@ -256,7 +256,7 @@ impl Transport {
     pub async fn forward(&self, member: MemberId, request: Bytes) -> Result<Bytes, Error> {
         let response =
             self.peer(member)?.requests.try_enqueue(request).ok_or(Error::Overloaded { member })?;
-        let cancel = |_| tonic::Status::unavailable("the connection to the member was closed");
+        let cancel = |_| tonic::Status::unavailable("the connection to the server was closed");
         response.await.map_err(cancel).flatten().map_err(|status| failed(member, status))
     }
 

@@ -88,6 +88,14 @@ impl Jobs for Api {
                 );
                 return Err(error_status(ErrorCode::Invalid, message));
             }
+            if let Some(loss) = admission::data::lost_events(&view.state, handle, &earlier) {
+                let message = format!(
+                    "cannot roll back job `{job}`: {}; let them run first, or apply the output of \
+                     `berth job show {job} --spec --at {version}`",
+                    loss.message
+                );
+                return Err(error_status(ErrorCode::Invalid, message));
+            }
             Some(job_spec::to_proto(&with_current_scale(
                 &earlier,
                 view.state.spec(view.state.job(handle).spec),

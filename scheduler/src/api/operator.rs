@@ -128,7 +128,7 @@ impl Operator for Api {
     ) -> Result<Response<v1::AddMemberReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         if !is_address(&request.address) {
-            return Err(invalid("address", "must be a host:port that the other members can reach"));
+            return Err(invalid("address", "must be a host:port that the other servers can reach"));
         }
         let Subsystems { log, .. } = admitted.server;
         if log.latest().state.restore().is_some() {

@@ -10,6 +10,7 @@ use berth_proto::time;
 use berth_proto::v1::runs_server::Runs;
 use berth_proto::v1::{self, ErrorCode, RunStatus};
 use berth_state::State;
+use berth_types::command::reply::Reply;
 use berth_types::command::{Command, MarkTask, RetryRun, split_item};
 use berth_types::id::{RequestId, RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::job_spec::{Count, local_name};
@@ -136,8 +137,9 @@ impl Runs for Api {
             downstream: request.downstream,
             repair,
         };
-        let (index, _) = admitted.write(key, Command::RetryRun(retry)).await?;
-        Ok(Response::new(v1::RetryRunReply { run: run.to_string(), index }))
+        let (index, reply) = admitted.write(key, Command::RetryRun(retry)).await?;
+        let warnings = if let Reply::RetriedWithWarnings(warnings) = reply { warnings } else { Vec::new() };
+        Ok(Response::new(v1::RetryRunReply { run: run.to_string(), index, warnings }))
     }
 
     async fn mark_task(

@@ -22,8 +22,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this member's state has diverged from the majority, so it must not serve or vote. Run `berth \
-     operator remove` on a healthy member, empty this data directory, and rejoin with a token from \
+    "this server's state has diverged from the majority, so it must not serve or vote. Run `berth \
+     operator remove` on a healthy server, empty this data directory, and rejoin with a token from \
      `berth operator join-token server`"
 )]
 pub struct DivergedError;
@@ -101,7 +101,7 @@ impl StateHashCheck {
             }
         }
         if others.values().any(|hash| *hash != own) {
-            tracing::error!(log.index = index, "member states have diverged, and no hash has a majority");
+            tracing::error!(log.index = index, "server states have diverged, and no hash has a majority");
         }
         Ok(())
     }
@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn only_a_member_outvoted_by_majority_stops() {
         assert_eq!(of_three(7, &[(2, 7)]), Verdict::Consistent);
-        assert_eq!(of_three(7, &[(2, 8), (3, 7)]), Verdict::Consistent, "member 2 has diverged");
+        assert_eq!(of_three(7, &[(2, 8), (3, 7)]), Verdict::Consistent, "server 2 has diverged");
         assert_eq!(of_three(8, &[(2, 7), (3, 7)]), Verdict::Diverged);
         assert_eq!(of_three(8, &[(2, 7)]), Verdict::Undecided, "neither hash has a majority");
         assert_eq!(of_three(8, &[(2, 7), (3, 6)]), Verdict::Undecided);

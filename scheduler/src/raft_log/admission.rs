@@ -62,6 +62,7 @@ pub(crate) fn violations(
         ));
     }
     violations.extend(known.and_then(|job| stuck_runs::warning(state, job)));
+    violations.extend(known.and_then(|job| data::lost_events(state, job, spec)));
     violations.extend(forbidden(state, spec));
     violations.extend(missing_secret(state, &spec.tenant, spec));
     violations.extend(references::missing_semaphore(state, spec));

@@ -38,7 +38,7 @@ impl Log {
         };
         if self.needs_initial_level() && timeout(INITIAL_LEVEL_TIMEOUT, Box::pin(attempts)).await.is_err() {
             tracing::warn!(
-                "an initial member is not responding; run `berth operator upgrade finalize` later \
+                "an initial server is not responding; run `berth operator upgrade finalize` later \
                  to raise the feature level"
             );
         }

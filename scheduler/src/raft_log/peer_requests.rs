@@ -122,7 +122,7 @@ impl Log {
         let leader_address = self.leader_address().await;
         ErrorDetail {
             leader_address,
-            ..self.explain(detail(ErrorCode::NotLeader, "this member is not the leader"))
+            ..self.explain(detail(ErrorCode::NotLeader, "this server is not the leader"))
         }
     }
 

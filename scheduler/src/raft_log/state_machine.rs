@@ -66,7 +66,7 @@ impl ClusterStateMachine {
     /// other members, again after every restart.
     fn check_hash(&self, index: u64, expected: u128) {
         if self.hashes.iter().any(|(at, hash)| *at == index && *hash != expected) {
-            tracing::error!(log.index = index, "this member's state differs from the leader's");
+            tracing::error!(log.index = index, "this server's state differs from the leader's");
         }
     }
 }

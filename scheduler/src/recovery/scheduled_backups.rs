@@ -4,7 +4,7 @@
 use std::env;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, symlink};
 use std::path::{self, Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -166,7 +166,7 @@ impl ScheduledBackups {
             && self.age().is_none_or(|age| age >= self.config.interval)
     }
 
-    /// Stores a backup. Returns a warning if it is incomplete.
+    /// Stores a backup. Returns a warning if it is incomplete, or would be lost with this server.
     async fn back_up(&self) -> Result<Option<String>, Error> {
         let log = &self.source.log;
         if self.series().is_none() {
@@ -182,7 +182,13 @@ impl ScheduledBackups {
         let summary = self.transfer(as_of).await?;
         self.commit(Command::RecordBackup(as_of)).await?;
         tracing::info!(to = self.config.to, summary, "backup stored");
-        Ok(warning)
+
+        if warning.is_some() || self.config.connection.is_some() {
+            return Ok(warning);
+        }
+        let to = PathBuf::from(&self.config.to);
+        let staging = self.staging.clone();
+        Ok(spawn_blocking(move || own_disk_warning(&to, &staging)).await.map_err(io::Error::other)?)
     }
 
     async fn commit(&self, command: Command) -> Result<(), Error> {
@@ -252,4 +258,35 @@ fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Resul
         symlink(file, dir.join(format!("{name}.connection")))?;
     }
     Ok(backup.warning())
+}
+
+/// Warns if `to` is on the file system of the data directory or on the root file system, which is where a backup ends
+/// up if its disk is not mounted.
+fn own_disk_warning(to: &Path, staging: &Path) -> Option<String> {
+    let device_of = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.dev());
+    let device = device_of(to)?;
+    if ![staging, Path::new("/")].map(device_of).contains(&Some(device)) {
+        return None;
+    }
+
+    Some(format!(
+        "the backups in {} are on this server's own disk, and would be lost with it; mount another disk there, \
+         or change `server.backup.to`",
+        to.display()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warns_unless_another_file_system_is_mounted() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let neighbor = tempfile::tempdir().unwrap();
+
+        assert!(own_disk_warning(neighbor.path(), data_dir.path()).is_some());
+        assert!(own_disk_warning(Path::new("/"), Path::new("/proc")).is_some());
+        assert_eq!(own_disk_warning(Path::new("/proc"), data_dir.path()), None);
+    }
 }

@@ -30,8 +30,10 @@ static INDEX: LazyLock<String> = LazyLock::new(|| {
 static CSP: LazyLock<HeaderValue> = LazyLock::new(|| {
     let scripts =
         INDEX.split("<script").skip(1).filter_map(|rest| rest.split_once('>')?.1.split("</script>").next());
-    let hashes: Vec<_> =
-        scripts.filter(|text| !text.is_empty()).map(|text| format!("'sha256-{}'", hash(text))).collect();
+    let hashes: Vec<_> = scripts
+        .filter(|text| !text.is_empty())
+        .map(|text| format!("'sha256-{}'", hash(text.as_bytes())))
+        .collect();
     let hashes = hashes.join(" ");
     let policy = format!(
         "default-src 'none'; script-src 'self' {hashes}; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -45,21 +47,21 @@ static CSP: LazyLock<HeaderValue> = LazyLock::new(|| {
 pub(crate) async fn get(uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
     let path = uri.path();
     match FILES.iter().find(|(known, _)| *known == path) {
-        Some((_, text)) => Ok(serve_file(path, text, &headers)),
+        Some((_, text)) => Ok(serve_file(path, text.as_bytes(), &headers)),
         None if path.starts_with("/ui/") => Err(ApiError::new(StatusCode::NOT_FOUND, "file not found")),
-        None => Ok(serve_file("index.html", &INDEX, &headers)),
+        None => Ok(serve_file("index.html", INDEX.as_bytes(), &headers)),
     }
 }
 
 /// Responds with a file, or with 304 if the browser's ETag matches.
-pub(crate) fn serve_file(name: &str, text: &'static str, headers: &HeaderMap) -> Response {
-    let etag: HeaderValue = format!("\"{}\"", hash(text)).parse().expect("base64 is ASCII");
-    let (status, text) = if headers.get(IF_NONE_MATCH) == Some(&etag) {
-        (StatusCode::NOT_MODIFIED, "")
+pub(crate) fn serve_file(name: &str, contents: &'static [u8], headers: &HeaderMap) -> Response {
+    let etag: HeaderValue = format!("\"{}\"", hash(contents)).parse().expect("base64 is ASCII");
+    let (status, body) = if headers.get(IF_NONE_MATCH) == Some(&etag) {
+        (StatusCode::NOT_MODIFIED, b"".as_slice())
     } else {
-        (StatusCode::OK, text)
+        (StatusCode::OK, contents)
     };
-    (status, [(CONTENT_TYPE, content_type(name)), (CACHE_CONTROL, "no-cache")], [(ETAG, etag)], text)
+    (status, [(CONTENT_TYPE, content_type(name)), (CACHE_CONTROL, "no-cache")], [(ETAG, etag)], body)
         .into_response()
 }
 
@@ -84,11 +86,12 @@ fn content_type(path: &str) -> &'static str {
         Some("html") => "text/html; charset=utf-8",
         Some("js") => "text/javascript; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
+        Some("png") => "image/png",
         Some("svg") => "image/svg+xml",
         _ => "text/plain; charset=utf-8",
     }
 }
 
-fn hash(text: &str) -> String {
-    STANDARD.encode(digest(&SHA256, text.as_bytes()))
+fn hash(contents: &[u8]) -> String {
+    STANDARD.encode(digest(&SHA256, contents))
 }

@@ -22,6 +22,13 @@ describe("the documentation", () => {
     await checkPage(page, "docs-phone");
   });
 
+  it("shows images, also on a phone", async () => {
+    const viewport = { width: 390, height: 800 };
+    const page = await suite.open(`${suite.cluster.url}/docs/images/`, null, { viewport });
+    await page.getByRole("img", { name: "Overview" }).evaluate((image) => image.decode());
+    await checkPage(page, "docs-images");
+  });
+
   it("serves the paths that messages refer to, and no others", async () => {
     const statuses = { docs: 200, "docs/guides/access-control.md": 200, "docs/alerts/": 200, "docs/none.html": 404 };
     for (const [path, status] of Object.entries(statuses)) {

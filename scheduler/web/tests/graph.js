@@ -36,6 +36,17 @@ function area(name, position) {
   return { name, after: AREA_INPUTS[position].map((at) => AREAS[at]), tasks: Array.from({ length: 50 }, model) };
 }
 
+/** Six layers of 50 tasks, whose neighbors are far apart. `t3-20` does `work`. */
+function layers(work) {
+  const task = (_, at) => {
+    const [layer, row] = [Math.floor(at / 50), at % 50];
+    const after = layer ? [row, (row * 7 + 13) % 50].map((other) => `t${layer - 1}-${other}`) : [];
+    const name = `t${layer}-${row}`;
+    return fake(name, name === "t3-20" ? work : {}, { after, ...ONCE });
+  };
+  return { tasks: Array.from({ length: 300 }, task) };
+}
+
 const box = (page, name) => page.locator(`.graph [data-name="${name}"]`);
 const zoom = async (page) => Number.parseInt(await page.getByLabel("Zoom level").textContent(), 10);
 const waitForBoxes = (page, count) =>
@@ -50,6 +61,11 @@ function waitUntilInView(boxes) {
       return left >= frame.left && right <= frame.right && top >= frame.top && bottom <= frame.bottom;
     });
   return until("the boxes to be in view", () => boxes.evaluateAll(areInView));
+}
+
+async function waitUntilReadable(page, boxes) {
+  await until("a readable scale", async () => (await zoom(page)) >= 60);
+  await waitUntilInView(boxes);
 }
 
 describe("the graph and the actions on tasks", () => {
@@ -101,6 +117,8 @@ describe("the graph and the actions on tasks", () => {
   it("finds the failure among 500 tasks", async () => {
     const run = await cluster.waitForRun(await cluster.submit("default/warehouse", { tasks: AREAS.map(area) }));
     const page = await suite.visit(`runs/${run}?view=graph`, { viewport: { width: 1440, height: 1100 } });
+    await waitUntilInView(box(page, "forecast.model-24"));
+    await clickButton(page, "Show all 500 tasks");
     await waitForBoxes(page, 10);
     await checkPage(page, "graph-500-tasks-collapsed", COLOR_SCHEMES);
     await clickButton(page, "1 failed");
@@ -111,8 +129,58 @@ describe("the graph and the actions on tasks", () => {
     await waitUntilInView(page.locator(".step"));
     await checkPage(page, "graph-500-tasks-expanded");
     await page.getByLabel("Find a task").fill("web.model-49");
-    await until("a legible scale", async () => (await zoom(page)) >= 60);
-    await waitUntilInView(box(page, "web.model-49"));
+    await waitUntilReadable(page, box(page, "web.model-49"));
+  });
+
+  it("opens 300 tasks on the failed or linked one and its neighbors", async () => {
+    const run = await cluster.waitForRun(await cluster.submit("default/layers", layers({ fail_first: 1 })));
+    const page = await suite.visit(`runs/${run}`);
+    const waitForOnly = async (names) => {
+      for (const name of names) await box(page, name).waitFor();
+      await waitForBoxes(page, names.length);
+      await waitUntilReadable(page, page.locator(".step"));
+    };
+    await waitForText(page.locator("tr[aria-current=true]"), "t3-20");
+    await page.getByRole("link", { name: "Graph" }).click();
+    await waitForOnly(["t2-20", "t2-3", "t3-20", "t4-20", "t4-1"]);
+    await checkPage(page, "graph-neighbors");
+
+    await box(page, "t4-20").click();
+    await waitForOnly(["t3-20", "t3-3", "t4-20", "t5-20", "t5-1"]);
+    await clickButton(page, "Show all 300 tasks");
+    await waitForBoxes(page, 300);
+    await waitUntilReadable(page, box(page, "t4-20"));
+    await clickButton(page, "Fit");
+    await waitUntilInView(page.locator(".step"));
+
+    await page.setViewportSize({ width: 400, height: 800 });
+    for (const path of [`runs/${run}?view=graph`, "jobs/default/layers?tab=graph"]) {
+      await page.goto(`${cluster.url}/${path}&task=t1-20`);
+      await waitForOnly(["t0-20", "t0-3", "t1-20", "t2-20", "t2-1"]);
+    }
+  });
+
+  it("opens 300 tasks without a failure at a readable scale", async () => {
+    const spec = layers({});
+    spec.tasks.push(shell("last", cluster.gate("finish"), { after: ["t0-20"] }));
+    const run = await cluster.submit("default/healthy", spec);
+    await until("all other tasks to succeed", async () => {
+      const { steps } = await cluster.rest("GET", `runs/${run}`);
+      return steps.every((step) => (step.name === "last" ? step.live : step.succeeded));
+    });
+    const page = await suite.visit(`runs/${run}?view=graph`);
+    await waitUntilReadable(page, box(page, "last"));
+
+    cluster.open("finish");
+    await cluster.waitForRun(run);
+    await page.reload();
+    await waitUntilReadable(page, page.locator(".step[aria-current=true]"));
+
+    await page.goto(`${cluster.url}/jobs/default/healthy?tab=graph`);
+    await waitUntilReadable(page, page.locator('.step[data-name^="t0-"]').first());
+    await box(page, "t0-0").click();
+    await page.getByRole("button", { name: "Show neighbors" }).waitFor();
+    await waitForBoxes(page, 301);
   });
 
   it("retries and marks single items", async () => {

@@ -100,6 +100,31 @@ describe("a Python job", () => {
     await waitForText(page, "RATES.get(currency)");
   });
 
+  it("shows the source beside the timeline and the graph, without scrolling", async () => {
+    for (const [view, name] of Object.entries({ "": "Tasks", graph: "Graph" })) {
+      const page = await suite.visit(`runs/${run}?panel=source&view=${view}`);
+      await waitForText(page.getByRole("region", { name: "Failure cause" }), "return RATES[currency]");
+      await waitForText(page, "Source of convert[CHF]");
+
+      const tasks = await page.getByRole("group", { name, exact: true }).boundingBox();
+      const source = await page.locator(".source").boundingBox();
+      assert.ok(source.x >= tasks.x + tasks.width, name);
+      assert.ok(source.y + 15 * 20 <= 900, `fewer than 15 lines are in view below ${source.y}`);
+      assert.equal(await page.evaluate(() => scrollY), 0);
+    }
+  });
+
+  it("scrolls to the details of a chosen task on a phone", async () => {
+    const page = await suite.visit(`runs/${run}`, { viewport: { width: 400, height: 700 } });
+    await waitForText(page.getByRole("log"), EXCEPTION);
+    await waitForText(page.getByRole("region", { name: "Failure cause" }), "return RATES[currency]");
+    assert.equal(await page.evaluate(() => scrollY), 0);
+
+    await page.getByRole("link", { name: "logo" }).click();
+    const heading = page.getByRole("heading", { name: "Log of logo" });
+    await until("the details to be in view", async () => (await heading.boundingBox()).y < 420);
+  });
+
   it("keeps the source from viewers", async () => {
     const token = await cluster.newToken("default/vera", "viewer");
     const page = await suite.open(`${cluster.url}/runs/${run}?panel=source`, token);

@@ -21,7 +21,8 @@ export function withQuery(changes) {
 }
 
 /** Returns the current URL with another task selected. */
-export const taskLink = (task, index) => withQuery({ task, index, attempt: "", at: "", path: "", file: "", line: "" });
+export const taskLink = (task, index, changes = {}) =>
+  withQuery({ task, index, attempt: "", at: "", path: "", file: "", line: "", ...changes });
 
 export function navigate(target, { replace = false } = {}) {
   history[replace ? "replaceState" : "pushState"](null, "", target);

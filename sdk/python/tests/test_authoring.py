@@ -164,7 +164,7 @@ def leaks_item() -> None:
 @pytest.mark.parametrize(
     ("function", "message"),
     [
-        (lambda: same(berth.step("a", delay="1s")), "has no result"),
+        (lambda: same(berth.add_task("a", delay="1s")), "has no result"),
         (lambda: same() >> same, "order the calls"),
         (lambda: same(object()), "not supported"),
         (lambda: same("x" * 200_000), "too large"),

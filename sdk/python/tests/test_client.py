@@ -37,7 +37,7 @@ def test_invalid_spec_lists_all_errors_with_lines(client: berth.Client) -> None:
 def test_server_side_validation(client: berth.Client) -> None:
     job = berth.Job("downstream", after=["absent"])
     job.add("work", **fake())
-    with pytest.raises(berth.Invalid, match=r"after\.jobs.*absent"):
+    with pytest.raises(berth.Invalid, match=r"test_client\.py:\d+: .*after\.jobs.*absent"):
         client.validate(job)
     with pytest.warns(berth.SpecWarning, match="E727"):
         client.validate(shell("literal-secret", "true", env={"DB_PASSWORD": "hunter2hunter2"}))

@@ -22,6 +22,7 @@ from berth._project import runtime_files
 pytestmark = pytest.mark.timeout(900)
 
 EXAMPLE = ROOT / "examples/dbt"
+PARSE = "parse-project"
 PASSWORD = "a-long-passphrase"
 TABLES = ["book_loans", "books", "books_history", "genre_loans", "loans"]
 DUMP = """
@@ -103,9 +104,25 @@ def write_job(project: Path, arguments: str) -> None:
     write(project, {"flows.py": f"{head}    berth.dbt({arguments})\n"})
 
 
+def install_package(project: Path, macros: str) -> None:
+    """Links a local package as `dbt deps` does, into a custom directory that Git ignores."""
+    package = write(project.parent / "tools", {"dbt_project.yml": "name: tools", "macros/all.sql": macros})
+    write(project, {"packages.yml": "packages: [{ local: ../tools }]"})
+    append(project / "dbt_project.yml", "packages-install-path: vendor\n")
+    append(project / ".gitignore", "vendor\n")
+    (project / "vendor").mkdir()
+    (project / "vendor/tools").symlink_to(package)
+
+
+def append(path: Path, text: str) -> None:
+    path.write_text(path.read_text() + text)
+
+
 def python(project: Path, code: str, **env: str) -> str:
     """Runs code with dbt and the part of the SDK that records and runs tasks."""
-    sdk = write(project.parent / "sdk", runtime_files()) / ".berth"
+    # In a directory named `.berth`, the SDK would take this process for a part of a task.
+    files = {path.removeprefix(".berth/"): text for path, text in runtime_files().items()}
+    sdk = write(project.parent / "sdk", files)
     shutil.copy(Path(berth.__file__).with_name("_dependencies.py"), sdk / "berth")
     return output(project / ".venv/bin/python", "-c", code, cwd=project, PYTHONPATH=str(sdk), **env)
 
@@ -117,11 +134,11 @@ def record(project: Path, arguments: str = "") -> dict[str, Any]:
 
 
 def dependencies(tasks: dict[str, Any]) -> dict[str, list[str]]:
-    return {name: sorted(task.get("after", [])) for name, task in tasks.items()}
+    return {name: sorted(set(task["after"]) - {PARSE}) for name, task in tasks.items() if name != PARSE}
 
 
 def call(project: Path, task: Any, **env: str) -> str:
-    arguments = json.loads(task["files"][".berth-call/call.json"])["args"]
+    *arguments, _parsed = json.loads(task["files"][".berth-call/call.json"])["args"]
     return python(project, f"from berth._dbt.runner import dbt_build; dbt_build(*{arguments!r})", **env)
 
 
@@ -133,6 +150,8 @@ def attempts(client: berth.Client, run: berth.Run) -> dict[str, int]:
 def test_retry_on_duckdb_runs_only_the_fixed_model_and_its_descendants(
     cluster: Cluster, client: berth.Client, project: Path
 ) -> None:
+    install_package(project, "{% macro everything() %}true{% endmacro %}")
+    write(project, {"tests/packaged.sql": "from {{ ref('books') }} where not {{ tools.everything() }}"})
     output(project / ".venv/bin/dbt", "build", cwd=project)
     expected = tables(project, project / "library.duckdb")
     assert sorted(expected) == TABLES
@@ -144,8 +163,10 @@ def test_retry_on_duckdb_runs_only_the_fixed_model_and_its_descendants(
     printed = cluster.check(project, f"berth job run on_duckdb.py -p file={file} --wait", succeeds=False)
     run = next(client.runs("library_duckdb"), None)
     assert run, printed
-    first = dict.fromkeys(["books", "loans", "books_history", "test-books-loans", "book_loans"], 1)
+    first = dict.fromkeys([PARSE, "books", "loans", "books_history", "test-books-loans", "book_loans"], 1)
     assert attempts(client, run) == first, printed
+    parsers = [name for name in first if any("Parsing" in x.text for x in client.logs(run, f"dbt.{name}"))]
+    assert parsers == [PARSE]
     assert any(
         "DbtError" in line.text and "weeks" in line.text for line in client.logs(run, "dbt.book_loans")
     )
@@ -242,12 +263,73 @@ def test_selection_keeps_indirect_dependencies(project: Path) -> None:
 
 
 def test_edit_changes_only_the_tasks_that_run_the_code(project: Path) -> None:
-    before = record(project)
-    for path, line in [("models/returned_loans.sql", "and days > 0"), ("seeds/loans.csv", "6,1,1")]:
-        write(project, {path: (project / path).read_text() + line})
+    macros = {
+        "outer": "{% if execute %}{{ inner() }}{% endif %}",
+        "inner": "111",
+        "default__chosen": "111",
+        "in_hook": "select 111",
+        "unused": "111",
+        "stable": "1",
+    }
+    affected = {
+        "nested": "select {{ outer() }}",
+        "dispatched": "select {{ adapter.dispatch('chosen')() }}",
+        "packaged": "select {{ tools.rate() }}",
+        "hooked": "{{ config(post_hook='{{ in_hook() }}') }} select 1",
+        "variable": "select {{ var('rate') }}",
+        "in_project": "select 1",
+        "in_yaml": "select 1",
+    }
+    unaffected = "{{ config(meta={'id': invocation_id}) }} select {{ stable() }}, {{ var('one') }} as unused"
+    install_package(project, "{% macro rate() %}111{% endmacro %}")
+    append(project / "dbt_project.yml", "vars: { rate: 111, one: 1 }\n")
+    settings = (project / "dbt_project.yml").read_text()
+    files = {
+        "dbt_project.yml": settings.replace("    +mat", "    in_project: { +post-hook: x111 }\n    +mat"),
+        "macros/all.sql": "".join(f"{{% macro {k}() %}}{v}{{% endmacro %}}" for k, v in macros.items()),
+        "models/more.yml": "models: [{ name: in_yaml, config: { sql_header: x111 } }, "
+        "{ name: unaffected, description: x111 }]",
+        "models/unaffected.sql": unaffected,
+    }
+    before = record(write(project, files | {f"models/{name}.sql": sql for name, sql in affected.items()}))
+
+    for path in [*files, "vendor/tools/macros/all.sql"]:
+        (project / path).write_text((project / path).read_text().replace("111", "222"))
+    append(project / "models/returned_loans.sql", "and days > 0")
+    append(project / "seeds/loans.csv", "6,1,1")
     after = record(project)
+
     assert list(before) == list(after)
-    assert {name for name in before if before[name] != after[name]} == {"loans", "book_loans"}
+    assert {name for name in before if before[name] != after[name]} == {"loans", "book_loans", *affected}
+
+
+REUSE = """
+import os, pathlib, unittest.mock
+from berth._dbt.runner import _open
+
+with _open(".", {}) as project:
+    assert project.save(["hunter2"]) is None
+    parsed = project.save(["unread"])
+
+    def is_reused(*flags, **env):
+        with unittest.mock.patch.dict(os.environ, env):
+            with unittest.mock.patch.object(project, "_flags", [*project._flags, *flags]):
+                return project._restore(parsed)
+
+    assert not is_reused("--vars", "{day: 2}")
+    assert not is_reused("--target", "postgres")
+    assert not is_reused(LIBRARY_FILE="other.duckdb")
+    assert not is_reused(TOKEN="other")
+    assert not is_reused(OPTIONAL="set")
+    assert is_reused(UNREAD="set")
+    pathlib.Path("models/new.sql").write_text("select 1")
+    assert not is_reused()
+"""
+
+
+def test_parse_is_shared_only_with_equal_inputs_and_without_secrets(project: Path) -> None:
+    write(project, {"models/env.sql": "select '{{ env_var('TOKEN') }}{{ env_var('OPTIONAL', '') }}'"})
+    python(project, REUSE, TOKEN="hunter2", **warehouse("localhost:1", "absent"))
 
 
 def test_task_runs_exactly_its_nodes_or_fails(project: Path, tmp_path: Path) -> None:
@@ -271,4 +353,5 @@ def test_task_runs_exactly_its_nodes_or_fails(project: Path, tmp_path: Path) -> 
 
 
 def test_guide_shows_the_example() -> None:
-    assert blocks("python", "dbt.md")[0] == (EXAMPLE / "on_postgres.py").read_text()
+    examples = [(EXAMPLE / name).read_text() for name in ["on_duckdb.py", "on_postgres.py"]]
+    assert blocks("python", "dbt.md")[:2] == examples

@@ -28,7 +28,13 @@ def test_jobs_of_the_guide_run(cluster: Cluster, tmp_path: Path) -> None:
     example, *others = blocks("python", "python.md")
     assert example == (ROOT / "examples/sales/flows.py").read_text()
     (tmp_path / "flows.py").write_text("\n".join(others))
-    runs = [f"berth job run flows.py --job {job} --wait" for job in ["nightly", "refresh"]]
-    for command in [*runs, "pytest flows.py"]:
-        process = cluster.run_in(tmp_path, *command.split())
-        assert process.returncode == 0, process.stdout
+
+    # The first three text blocks belong to the example project.
+    outputs = blocks("text", "python.md")[3:]
+    sessions = [code for code in blocks("sh", "python.md") if code.startswith("berth job run flows.py")]
+    for session, output in zip(sessions, outputs, strict=True):
+        run, logs = session.splitlines()
+        cluster.check(tmp_path, run)
+        cluster.check(tmp_path, logs, output)
+
+    cluster.check(tmp_path, "pytest flows.py")

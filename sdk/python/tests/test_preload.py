@@ -13,7 +13,7 @@ from berth._authoring.preload import leading_libraries
 from berth._runtime import _suggest_preload
 
 FLOWS = """
-import concurrent.futures, multiprocessing, os, random
+import concurrent.futures, multiprocessing, os, random, subprocess, sys
 import berth
 import numpy.random
 
@@ -30,6 +30,9 @@ def compare(earlier):
     for method in multiprocessing.get_all_start_methods():
         with concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context(method)) as pool:
             assert list(pool.map(square, [3])) == [9]
+        with multiprocessing.get_context(method).Pool(1) as pool:
+            assert pool.apply(draw)
+    subprocess.run([sys.executable, "-c", "import flows"], check=True)
     own = draw.__wrapped__()
     assert (own[:2] == earlier[:2]) == IS_FORKED and own[2] != earlier[2] and own[3] != earlier[3]
 

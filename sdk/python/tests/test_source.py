@@ -129,7 +129,7 @@ def test_accepts_ordinary_code(load: Load, body: str, top: str) -> None:
     ("body", "top"),
     [
         ("try:\n    load() >> load()\nfinally:\n    load()", ""),
-        ("try:\n    helper()\nexcept Exception:\n    pass", "def helper(): berth.step('a')"),
+        ("try:\n    helper()\nexcept Exception:\n    pass", "def helper(): berth.add_task('a')"),
         ("with contextlib.suppress(Exception):\n    load.map([1])", ""),
         ("with own():\n    load()", "@contextlib.contextmanager\ndef own():\n try: yield\n finally: load()"),
     ],

@@ -1,7 +1,7 @@
 //! The Rust SDK for Berth: submit jobs, wait for and watch runs, and read logs.
 //!
 //! ```text
-//!   Client ──> endpoints: http://a:7070   http://b:7070   http://c:7070
+//!   Client ──> endpoints: server-a:7070   server-b:7070   server-c:7070
 //!     │        round-robin failover with backoff; writes are retried with the same idempotency key
 //!     ├ jobs, runs, nodes, tenants, operator     unary calls
 //!     └ watch, follow, wait, logs                streams that resume on another server
@@ -16,7 +16,7 @@
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! use berth_client::{Client, Config, Submit};
 //!
-//! let client = Client::connect(Config::new(["http://127.0.0.1:7070"]))?;
+//! let client = Client::connect(Config::new(["127.0.0.1:7070"]))?;
 //! let spec = client.parse_spec("hello.yaml", r#"
 //! apiVersion: berth/v1
 //! kind: Job

@@ -9,8 +9,8 @@ use berth_api::v1::placement_client::PlacementClient;
 use berth_api::v1::runs_client::RunsClient;
 use berth_api::v1::{
     ApprovalRequest, CancelRunRequest, GetRunRequest, JobSpec, ListRunsRequest, ListTasksRequest,
-    MarkTaskRequest, PlanReply, PlanRequest, RetryRunRequest, RunStatus, RunView, TaskState, TaskView,
-    WhyReply, WhyRequest,
+    MarkTaskRequest, PlanReply, PlanRequest, RetryRunReply, RetryRunRequest, RunStatus, RunView, TaskState,
+    TaskView, WhyReply, WhyRequest,
 };
 
 use crate::client::idempotency_key::{IdempotencyKey, WriteKey};
@@ -172,13 +172,13 @@ impl Client {
         Ok(self.write(key, call!(RunsClient::cancel, request)).await?.run)
     }
 
-    /// Retries a finished run and returns its full ID. Successful tasks and their outputs are reused. Use
-    /// [`Client::wait`] to wait for it to finish.
+    /// Retries a finished run. Successful tasks and their outputs are reused, and the reply's `warnings` name
+    /// those that may be out of date. Use [`Client::wait`] to wait for the run to finish.
     ///
     /// # Errors
     /// Returns the same errors as [`Client::run`], or [`Error::Conflict`] if the run cannot be retried, for
     /// example because no task failed.
-    pub async fn retry(&self, run: impl Into<RunRef>, retry: Retry) -> Result<String, Error> {
+    pub async fn retry(&self, run: impl Into<RunRef>, retry: Retry) -> Result<RetryRunReply, Error> {
         self.retry_with_key(run, retry, None).await
     }
 
@@ -188,12 +188,12 @@ impl Client {
         run: impl Into<RunRef>,
         retry: Retry,
         key: impl Into<Option<IdempotencyKey>>,
-    ) -> Result<String, Error> {
+    ) -> Result<RetryRunReply, Error> {
         let key = WriteKey::or_random(key);
         let RunRef { run, tenant } = run.into();
         let Retry { from, current, downstream } = retry;
         let request = RetryRunRequest { run, tenant, idempotency_key: key.wire(), from, current, downstream };
-        Ok(self.write(key, call!(RunsClient::retry, request)).await?.run)
+        self.write(key, call!(RunsClient::retry, request)).await
     }
 
     /// Marks a task of a finished run as succeeded or failed, and resumes its downstream tasks. `note`

@@ -356,7 +356,7 @@ pub(super) const SUITES: &[Suite] = &[
         steps: &[
             tests("python environments", 2, &[Uv], "exec", &["python::"]),
             tests("python job files", 1, &[Uv], "cluster", &["cli::interpreter::"]),
-            custom("python", 15, &[Python, Uv, Postgres], python::test_sdk),
+            custom("python", 15, &[Python, NewestPython, Uv, Postgres], python::test_sdk),
         ],
     },
     Suite {

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use berth_client::api::SecretView;
 use berth_client::time;
 use berth_spec::escape;
+use berth_types::secret_forms;
 use clap::Subcommand;
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
@@ -63,6 +64,10 @@ impl Secret {
                     None => read_secret("value: ")?,
                 };
                 client.set_secret(&tenant, &name, &value).await?;
+                if let Some(warning) = value_warning(&value) {
+                    session.output.warn(warning);
+                }
+
                 let text = format!("{}: set for tenant {}\n", escape(&name), escape(&tenant));
                 session.output.data(|| text, || json!({ "tenant": tenant, "name": name, "set": true }))
             }
@@ -78,6 +83,14 @@ impl Secret {
             }
         }
     }
+}
+
+fn value_warning(value: &str) -> Option<&'static str> {
+    if value.trim().is_empty() {
+        return Some("the value is empty");
+    }
+
+    secret_forms::of(value).is_empty().then_some("the value is too short to be masked in logs and outputs")
 }
 
 /// Prompts for a value without echo, or reads it from piped stdin and strips the trailing newline.
@@ -102,4 +115,16 @@ pub(super) fn table(heading: &'static str, secrets: &[SecretView]) -> String {
         ]);
     }
     table.render()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warns_only_about_a_value_that_is_not_masked() {
+        for (value, warns) in [("", true), ("123", true), ("123\n", true), ("1234", false)] {
+            assert_eq!(value_warning(value).is_some(), warns, "{value:?}");
+        }
+    }
 }

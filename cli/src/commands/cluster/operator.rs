@@ -37,27 +37,27 @@ use crate::view::operator as view;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Operator {
-    /// List cluster members
+    /// List the cluster's servers
     Members,
     /// Create a join token for a new server or agent, and print the command to run on its host
     JoinToken(join_token::CreateJoinToken),
     /// Rotate the cluster's CA and the key that encrypts secrets
     #[command(subcommand)]
     Keys(keys::Keys),
-    /// Add a member to a cluster without TLS; it joins as a learner and becomes a voter once it has caught up
+    /// Add a server to a cluster without TLS; it joins as a learner and becomes a voter once it has caught up
     Add {
-        /// Peer address of the new member
+        /// Peer address of the new server
         #[arg(value_name = "HOST:PORT")]
         address: String,
     },
-    /// Remove a member, which revokes its certificate
+    /// Remove a server, which revokes its certificate
     Remove {
-        /// ID of the member to remove
+        /// ID of the server to remove
         id: u64,
     },
     /// Show the replication lag of the standby site, or move the cluster there
     Standby(standby::Standby),
-    /// Transfer leadership to another member
+    /// Transfer leadership to another server
     TransferLeader(transfer_leader::TransferLeader),
     /// Save, inspect and restore backups
     #[command(subcommand)]
@@ -92,7 +92,7 @@ pub(crate) enum Operator {
         #[arg(value_name = "DURATION")]
         duration: DurationArg,
     },
-    /// Set the retention of run details: steps, tasks, attempts, outputs and parameters
+    /// Set the retention of run details: tasks, attempts, outputs and parameters
     #[command(group = clap::ArgGroup::new("retention").required(true).multiple(true))]
     Retention {
         /// Retention period for successful runs
@@ -178,7 +178,7 @@ impl Operator {
                 let command = start_command(&added, &address, &members);
                 let json = || json!({ "id": id, "cluster_id": added.cluster_id, "address": address, "start": command });
                 session.output.info(&format!(
-                    "added member {id} at {}; start it on that host with an empty data directory:",
+                    "added server {id} at {}; start it on that host with an empty data directory:",
                     berth_spec::escape(&address),
                 ));
                 session.output.data(|| format!("{command}\n"), json)
@@ -186,7 +186,7 @@ impl Operator {
             Operator::Remove { id } => {
                 client.remove_member(id).await?;
                 session.output.info(KEYS_REMAIN);
-                session.output.data(|| format!("member {id} removed\n"), || json!({ "removed": id }))
+                session.output.data(|| format!("server {id} removed\n"), || json!({ "removed": id }))
             }
             Operator::Standby(command) => command.run(session, &client).await,
             Operator::TransferLeader(command) => command.run(session).await,

@@ -66,6 +66,13 @@ impl Agent {
         for missing in &started.missing {
             tracing::warn!(missing, "task isolation is reduced on this node");
         }
+        for capability in loaded.node_policy().open_network_capabilities() {
+            tracing::warn!(
+                capability,
+                "every tenant may use this capability, and can then bypass network isolation; list the trusted \
+                 ones under `tenants` in `policy.capabilities`"
+            );
+        }
         tracing::info!(node.id = started.name, metrics = %started.metrics, "agent started");
 
         if tasks.token().run_until_cancelled(host_shutdown.recv()).await.is_some() {

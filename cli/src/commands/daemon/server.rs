@@ -66,10 +66,10 @@ pub(crate) struct Server {
     /// Address to advertise to clients instead of --listen
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Member ID of this server
+    /// ID of this server
     #[arg(long, value_name = "N")]
     id: Option<u64>,
-    /// Initial members and their peer addresses, identical on every server, or their new addresses after all
+    /// Initial servers and their peer addresses, identical on every server, or their new addresses after all
     /// have moved (repeatable or comma-separated)
     #[arg(long = "member", value_name = "ID=HOST:PORT")]
     members: Vec<String>,

@@ -36,7 +36,7 @@ const RUNNING_SHOWN: usize = 10;
 pub(crate) enum Run {
     /// List runs, newest first
     List(list::List),
-    /// Show a run's steps, what they are waiting for, and any failures
+    /// Show a run's tasks, what they are waiting for, and any failures
     Show {
         #[command(flatten)]
         run: RunArg,
@@ -59,7 +59,7 @@ pub(crate) enum Run {
     Cancel(control::Cancel),
     /// Rerun the failed tasks of runs, keeping the successful ones
     Retry(control::Retry),
-    /// Mark a finished task or item as succeeded or failed, and resume its downstream tasks
+    /// Mark a finished task or index as succeeded or failed, and resume its downstream tasks
     Mark(control::Mark),
     /// Approve a task that is waiting for approval
     Approve(approval::Decide),

@@ -63,7 +63,7 @@ async fn find_index(client: &Client, run: &str, name: &str, item: &str) -> Resul
     }
     if found.is_none() && number.is_none() && client.run(run).await?.compacted {
         let message =
-            format!("cannot find {name}[{item}]: a compacted run no longer has the values of its items");
+            format!("cannot find {name}[{item}]: a compacted run no longer has the values of its indexes");
         return Err(
             Failure::new(Exit::NotFound, None, message).help(format!("use an index, as in `{name}[0]`"))
         );

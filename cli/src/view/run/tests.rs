@@ -81,7 +81,7 @@ fn shows_steps_and_wait_reasons() {
     created  2026-07-31T12:02:54Z (1m ago)
     took     1m05s
 
-    STEP     STATE      DONE  RUNNING  READY  RETRY  FAILED  WHY
+    TASK     STATE      DONE  RUNNING  READY  RETRY  FAILED  WHY
     split    succeeded   1/1        -      -      -       -
     count[]  running     3/8        4      1      -       -  quota: acme uses 4 of 4 cpu; waiting for a task to finish
     merge    waiting     0/1        -      -      -       -  dependency: waits for count
@@ -136,7 +136,7 @@ fn shows_failure_reason_and_log_tail() {
     created  2026-07-31T12:02:54Z (1m ago)
     took     5.0s
 
-    STEP     STATE    DONE  FAILED  WHY
+    TASK     STATE    DONE  FAILED  WHY
     load     failed    0/1       1  failed(exit code 3)
     publish  not run   0/4       -  upstream_failed
 

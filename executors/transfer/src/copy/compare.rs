@@ -115,6 +115,9 @@ impl Transfer<'_> {
             return pass.work.reject(existing, &error);
         }
         if source.is_dir() {
+            if is_own {
+                self.report_losses(source);
+            }
             return self.create_directory(pass, &job);
         }
         if !is_own && self.shard_of(source).1.is_none() {

@@ -178,12 +178,16 @@ impl<'a> Backup<'a> {
         let last = earlier.iter().filter(|it| !it.is_damaged).map(|it| it.trailer.sequence).max();
         let started = Timestamp::now();
         let id = random_id();
+        // A command, such as a database's dump program, can run on any node.
+        let host = if spec.staged_from.is_none() { source.host() } else { None };
         let mut trailer = Trailer {
             started_ns: started.as_nanosecond().try_into().unwrap_or(i64::MAX),
             sequence: last.unwrap_or(0).saturating_add(1),
             // A backup that was started from a shell is a run of its own.
             run: short_hash(&task::run_key().unwrap_or_else(|| id.clone())),
             source: short_hash(spec.staged_from.as_ref().unwrap_or(&spec.from)),
+            host: host.as_deref().map(short_hash),
+            root: source.private_root(),
             complete: true,
             ..Trailer::default()
         };
@@ -200,7 +204,7 @@ impl<'a> Backup<'a> {
         Ok(backup)
     }
 
-    /// Reports the earlier generations that this one will not supersede.
+    /// Reports the earlier generations that this one will not supersede, or perhaps should not.
     fn warn_about(&self, earlier: &[Generation]) {
         let is_later = |Generation { trailer, .. }: &&Generation| {
             trailer.complete
@@ -219,6 +223,18 @@ impl<'a> Backup<'a> {
             self.spec.report.warn(format_args!(
                 "generation {name} is from another source, so this backup never deletes it; give each source \
                  a location of its own"
+            ));
+        }
+
+        // Only the newest one counts, so a source that has moved for good causes one warning.
+        if let Some(newest) = earlier.iter().rfind(|it| it.trailer.source == self.trailer.source)
+            && let (Some(other), Some(own)) = (&newest.trailer.host, &self.trailer.host)
+            && other != own
+        {
+            self.spec.report.warn(format_args!(
+                "generation {} is from the same path on another host, and this backup supersedes it; run the \
+                 backup on one node, or give each node a location of its own",
+                newest.name
             ));
         }
     }

@@ -299,7 +299,13 @@ pub fn open(spec: &TransferSpec) -> Result<Endpoints, Error> {
     let is_dir = from.is_dir();
     let to = destination(&from, to);
     let renamed = (!is_dir && to.name() != from.name()).then(|| to.name().to_owned());
-    Ok(Endpoints { source: source(spec)?, sink: to.sink(spec, is_dir)?, renamed })
+
+    let source = source(spec)?;
+    let sink: Box<dyn Sink> = match &to {
+        Location::File(path) if is_dir => Box::new(Files::dir(path).with_root_of(&*source)),
+        _ => to.sink(spec, is_dir)?,
+    };
+    Ok(Endpoints { source, sink, renamed })
 }
 
 #[cfg(test)]

@@ -16,8 +16,8 @@ use rustix::io::Errno;
 
 use super::walk::{self, walk};
 use super::{
-    Capabilities, Comparison, CurrentRead, Entries, Entry, EntryKind, Loss, Owner, Parts, Properties, Prune,
-    Sink, Source, WriteOutcome,
+    Capabilities, Comparison, CurrentRead, Entries, Entry, EntryKind, Loss, Owner, Parts, PrivateRoot,
+    Properties, Prune, Sink, Source, WriteOutcome,
 };
 use crate::error::{Error, Kind};
 use partial::PartialFile;
@@ -25,6 +25,7 @@ use target::{Parents, Target};
 
 mod current;
 mod partial;
+mod root;
 mod target;
 mod version;
 
@@ -38,6 +39,8 @@ pub struct Files {
     /// Restricts the store to this one file in the directory.
     only: Option<String>,
     is_staged: bool,
+    /// The mode and owner that the directory gets if a write creates it.
+    new_root: Option<PrivateRoot>,
     /// A file has been written whose mode the file system did not accept.
     ignores_modes: AtomicBool,
 }
@@ -51,7 +54,13 @@ enum Side {
 
 impl Files {
     pub fn dir(path: impl Into<PathBuf>) -> Files {
-        Files { dir: path.into(), only: None, is_staged: false, ignores_modes: AtomicBool::new(false) }
+        Files {
+            dir: path.into(),
+            only: None,
+            is_staged: false,
+            new_root: None,
+            ignores_modes: AtomicBool::new(false),
+        }
     }
 
     /// Creates a store for a single file, which need not exist yet.
@@ -66,6 +75,25 @@ impl Files {
     /// content and mode, so that the next attempt recognizes what has been copied.
     pub fn staged(self) -> Files {
         Files { is_staged: true, ..self }
+    }
+
+    /// Makes a destination directory that does not exist yet as private as the source's.
+    pub(crate) fn with_root_of(self, source: &dyn Source) -> Files {
+        Files { new_root: source.private_root(), ..self }
+    }
+
+    /// Returns `true` if the files only pass through the directory.
+    fn is_temporary(&self) -> bool {
+        self.is_staged || root::belongs_to_run(&self.dir)
+    }
+
+    /// Opens the place of a new entry, and creates the directories above it.
+    fn create_target(&self, source: &Entry) -> Result<Target, Error> {
+        if let Some(private) = self.new_root {
+            root::create_private(&self.dir, private)
+                .map_err(|error| Error::from_disk(format!("write to {}", self.dir.display()), &error))?;
+        }
+        Target::open(&self.dir, source, Parents::Create)
     }
 
     fn path(&self, relative: &[u8]) -> PathBuf {
@@ -143,6 +171,14 @@ impl Files {
                 entry.version = format!("{digest} {:o}", found.mode());
             }
         }
+
+        if entry.is_dir() && side == Side::Source && !self.is_staged {
+            // The walk reports a directory that cannot be opened.
+            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+            if let Ok(opened) = rustix::fs::open(path(), flags, Mode::empty()) {
+                entry.properties = properties_of(&File::from(opened));
+            }
+        }
         Ok(entry)
     }
 
@@ -199,7 +235,7 @@ fn kind_of(found: &Metadata, path: impl Fn() -> PathBuf) -> io::Result<EntryKind
     })
 }
 
-/// Returns the properties of a local file, which only name the attributes that no destination keeps.
+/// Returns the properties of a file or directory, which only name the attributes that no destination keeps.
 fn properties_of(file: &File) -> Properties {
     let mut names = [0; 1024];
     let names = match rustix::fs::flistxattr(file, &mut names[..]) {
@@ -215,7 +251,8 @@ fn properties_of(file: &File) -> Properties {
     ];
     let present =
         kinds.into_iter().filter(|(prefix, _)| names().any(|name| name.starts_with(prefix.as_bytes())));
-    let links = file.metadata().is_ok_and(|found| found.nlink() > 1).then_some("hard links");
+    let links =
+        file.metadata().is_ok_and(|found| found.is_file() && found.nlink() > 1).then_some("hard links");
     let unsupported = present.map(|(_, kind)| kind).chain(links).map(str::to_owned).collect();
     Properties { unsupported, ..Properties::default() }
 }
@@ -244,6 +281,21 @@ impl Source for Files {
 
     fn is_local(&self) -> bool {
         true
+    }
+
+    fn private_root(&self) -> Option<PrivateRoot> {
+        if self.only.is_some() || self.is_temporary() {
+            return None;
+        }
+        root::find_private(&self.dir)
+    }
+
+    fn host(&self) -> Option<String> {
+        // A relative path follows the working directory, as that of the servers' own backups follows the leader.
+        if self.is_temporary() || self.dir.is_relative() {
+            return None;
+        }
+        root::find_host(&self.dir)
     }
 
     fn read_whole(&self, entry: &Entry, buffer: &mut [u8]) -> Result<Option<Properties>, Error> {
@@ -295,14 +347,14 @@ impl Sink for Files {
     }
 
     fn put(&self, source: &Entry, bytes: &[u8], _: Option<&Entry>) -> Result<WriteOutcome, Error> {
-        let mut target = Target::open(&self.dir, source, Parents::Create)?;
+        let mut target = self.create_target(source)?;
         let mut file = target.create_partial(source).map_err(|error| target.error(&error))?;
         let written = file.write_all(bytes).and_then(|()| self.commit(&target, &file, source));
         written.map_err(|error| target.abandon(&error))
     }
 
     fn begin(&self, source: &Entry, part: u64, _: Option<&Entry>) -> Result<Box<dyn Parts + '_>, Error> {
-        let target = Target::open(&self.dir, source, Parents::Create)?;
+        let target = self.create_target(source)?;
         let path = self.path(source.path_bytes());
         match PartialFile::open(self, target, source, part)
             .map_err(|error| target::write_error(&path, &error))?
@@ -315,7 +367,7 @@ impl Sink for Files {
     }
 
     fn create(&self, source: &Entry) -> Result<(), Error> {
-        let target = Target::open(&self.dir, source, Parents::Create)?;
+        let target = self.create_target(source)?;
         match &source.kind {
             EntryKind::Symlink { target: to } => {
                 target.create_symlink(to, source).map_err(|error| target.abandon(&error))

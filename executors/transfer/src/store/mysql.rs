@@ -164,7 +164,7 @@ impl Mysql {
     }
 
     /// Returns the relation, followed by the `WHERE` clause of an export.
-    fn selection(&self, options: &Export<'_>) -> String {
+    fn selection(&self, options: &Export<'_>, timestamps: Timestamps) -> String {
         let Some((name, value)) = options.since else { return self.rows() };
         let mut bound = String::new();
         match value.parse::<i128>() {
@@ -173,9 +173,10 @@ impl Mysql {
             Err(_) => values::quote(value.strip_suffix("+00").unwrap_or(value), &mut bound),
         }
         let name = quoted(name);
-        let condition = if self.local_zone.is_some() && value.ends_with("+00") {
+        let condition = if timestamps != Timestamps::Utc && value.ends_with("+00") {
+            let instant = values::latest_instant(&name, timestamps);
             // Only the first comparison can use an index.
-            format!("{name} >= {bound} - INTERVAL 1 DAY AND {} >= {bound}", values::in_utc(&name))
+            format!("{name} >= {bound} - INTERVAL 1 DAY AND {instant} >= {bound}")
         } else {
             format!("{name} >= {bound}")
         };
@@ -342,8 +343,8 @@ impl Table for Mysql {
         let columns = self.columns()?.unwrap_or_default();
         let timestamps = self.timestamps()?;
         let select = columns.iter().map(|column| values::select_expression(column, timestamps));
-        let query =
-            format!("SELECT {} FROM {}", select.collect::<Vec<_>>().join(", "), self.selection(options));
+        let selection = self.selection(options, timestamps);
+        let query = format!("SELECT {} FROM {selection}", select.collect::<Vec<_>>().join(", "));
         let socket = self.conn.as_raw_fd();
         let mut found =
             self.conn.query_iter(query).map_err(|error| convert_error(&self.display_name, &error))?;

@@ -91,7 +91,7 @@ fn merge_for_each(task: &mut TaskFields, params: Option<&Params>, reader: &mut R
     if let Some(count) = task.count.valid().filter(|count| kind_of(&count.value) == Some(ParamKind::List)) {
         let error =
             count.diagnostic(Code::IllegalValue, "`count` takes a number, but this parameter is a list");
-        reader.report(error.help("for one item per value, use `for_each`"));
+        reader.report(error.help("for one index per value, use `for_each`"));
     }
     match mem::take(&mut task.for_each) {
         Slot::Absent => {}
@@ -121,10 +121,12 @@ fn pass_on_items(tasks: Vec<&mut Task>, reader: &mut Reader<'_>) -> Option<()> {
             if task.boundary() == Some(Boundary::Exit) { Some(name.as_str()) } else { scope_of(&name) };
         match (group.and_then(|group| items.get(group)), &mut task.count) {
             (Some(Slot::Valid(outer)), Slot::Valid(own)) => {
-                let error = own
-                    .diagnostic(Code::IllegalValue, "a task in a mapped group cannot have items of its own");
+                let error = own.diagnostic(
+                    Code::IllegalValue,
+                    "a task in a mapped group cannot have indexes of its own",
+                );
                 let help = "give the group a list of all combinations, or move the task to a child job";
-                return reader.reject(error.related(outer.span, "the group's items").help(help));
+                return reader.reject(error.related(outer.span, "the group's indexes").help(help));
             }
             (Some(outer @ (Slot::Valid(_) | Slot::Invalid)), own) => {
                 if let Some(Spanned { value: CountShape::Each(values), .. }) = outer.valid() {
@@ -155,7 +157,7 @@ fn pass_on_items(tasks: Vec<&mut Task>, reader: &mut Reader<'_>) -> Option<()> {
 fn check_whole_array_conditions(member: &TaskFields, reader: &mut Reader<'_>) {
     for conditions in [&member.preconditions, &member.postconditions].into_iter().filter_map(Slot::valid) {
         let message =
-            "these conditions apply to a whole array, but the tasks of a mapped group start item by item";
+            "these conditions apply to a whole array, but the tasks of a mapped group start index by index";
         reader.report(
             conditions.diagnostic(Code::IllegalValue, message).help("move them to a separate `wait` task"),
         );

@@ -45,7 +45,7 @@ pub(crate) fn delay_bounds(initial: &Slot<Wait>, max: &Slot<Wait>) -> Option<(Mi
 pub(crate) type Grace = millis!(STOP_GRACE);
 
 object! {
-    /// A named step of the job. Each task has exactly one executor.
+    /// A named unit of work in the job. Each task has exactly one executor.
     TaskFields, "task" {
         /// Task name, unique within its group or job. Outside its group, a task is called `GROUP.NAME`.
         required name: Name, in RunService, aka "id", aka "task";
@@ -60,10 +60,10 @@ object! {
         /// `trigger_rule` is met, and the task is skipped if it is false.
         optional condition as "if": PredicateText, in RunService, aka "condition", aka "only_if", aka "run_if";
         /// Failures that neither fail the run nor block the tasks after this task or group: `true`, or with `count` or
-        /// `for_each`, a number of items or a percentage such as `5%`.
+        /// `for_each`, a number of indexes or a percentage such as `5%`.
         optional allow_failure: AllowFailureShape, aka "continue_on_error", aka "continue-on-error", aka "continueon",
             aka "ignore_errors", aka "allow_failures";
-        /// Starts no further item of `count` or `for_each` once more have failed than `allow_failure` covers. Items that
+        /// Starts no further index of `count` or `for_each` once more have failed than `allow_failure` covers. Indexes that
         /// have started can finish.
         optional fail_fast: Flag, aka "stop_on_failure", aka "any_errors_fatal";
         /// Marks a task that creates what `finally` removes. `berth run retry` repeats it before it retries a task
@@ -71,16 +71,16 @@ object! {
         optional setup: Flag, aka "is_setup", aka "as_setup";
         /// Exit codes with which the task ends as skipped instead of failed.
         optional skip_exit_codes: OneOrMore<integer!(RETRY_EXIT_CODE)>, aka "skip_on_exit_code";
-        /// Makes the task an array of this many items, which `${task.index}` tells apart. Accepts a number, or an
+        /// Makes the task an array of this many indexes, which `${task.index}` tells apart. Accepts a number, or an
         /// integer parameter (`"${params.n}"`).
         optional count: CountShape, in RunService, aka "parallelism", aka "replicas", aka "instances",
             aka "array", aka "completions";
-        /// Makes the task an array with one item per value, which is available as `${task.value}`. Accepts a list
+        /// Makes the task an array with one index per value, which is available as `${task.value}`. Accepts a list
         /// (`[de, fr]`), a list parameter (`"${params.regions}"`) or an upstream task's output
         /// (`"${tasks.split.outputs.parts}"`). If the value is a map or a JSON object, `${task.value.NAME}` is one of its fields.
         optional for_each: ForEachShape, aka "foreach", aka "matrix", aka "with_items", aka "items", aka "expand";
-        /// Maximum number of items in progress, in each run. In an array, a task that is waiting for a retry counts
-        /// only with `fail_fast`. In a group, an item counts until all of its tasks have finished. No limit by default.
+        /// Maximum number of indexes in progress, in each run. In an array, an index that is waiting for a retry counts
+        /// only with `fail_fast`. In a group, an index counts until all of its tasks have finished. No limit by default.
         optional max_parallel: integer!(ARRAY_SIZE), aka "concurrency", aka "max_concurrency", aka "throttle",
             aka "max_active_tis_per_dagrun";
         /// Semaphores that each attempt holds while it runs: `[db]`, or `{ db: 2 }` for several permits. They apply
@@ -117,7 +117,7 @@ object! {
         /// Simulates work, for testing. Runs only on nodes that enable this executor.
         hidden fake: FakeFields, in Service;
         /// Makes this entry a group, which has a result of its own. It can set `after`, `trigger_rule`, `if`, `allow_failure`,
-        /// `count`, `for_each`, `max_parallel` and `fail_fast`. Each item moves through the tasks on its own.
+        /// `count`, `for_each`, `max_parallel` and `fail_fast`. Each index moves through the tasks on its own.
         executor tasks: Members, aka "group", aka "steps";
         /// Resource requests and limits for each instance of the task.
         optional resources: ResourceFields = "{}", in Service, aka "resource", aka "limits", aka "requests";

@@ -52,7 +52,7 @@ impl Shape for ForEachShape {
         }
         let is_number = node.scalar().is_some_and(|scalar| scalar.kind() == ScalarKind::Number);
         let error = reader.type_error(node, &format!("a list of values or {OUTPUT_SYNTAX}"));
-        reader.reject(error.maybe_help(is_number.then(|| "for a number of items, use `count`".to_owned())))
+        reader.reject(error.maybe_help(is_number.then(|| "for a number of indexes, use `count`".to_owned())))
     }
 
     fn schema() -> Value {
@@ -73,7 +73,7 @@ impl Shape for CountShape {
         }
         if text.is_some() || matches!(node.value, tree::Value::List(_)) {
             let error = reader.invalid_value(node.span, "`count` takes a number or an integer parameter");
-            return reader.reject(error.help("for one item per value, use `for_each`"));
+            return reader.reject(error.help("for one index per value, use `for_each`"));
         }
         let number = read_integer(node, reader, "an integer")?;
         match number.map(u32::try_from) {

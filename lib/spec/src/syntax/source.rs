@@ -1,5 +1,6 @@
 //! The source text of a spec: size and encoding validation, and spans within it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::code::Code;
@@ -27,7 +28,14 @@ impl Span {
 #[derive(Debug, Clone)]
 pub struct Source(Arc<Lines>);
 
-#[derive(Debug)]
+/// The place in a program that produced a line of a generated spec.
+#[derive(Debug, Clone)]
+pub struct Origin {
+    pub source: Source,
+    pub span: Span,
+}
+
+#[derive(Debug, Clone)]
 struct Lines {
     name: String,
     text: String,
@@ -35,6 +43,8 @@ struct Lines {
     /// Byte offset of every [`CHECKPOINT`]th character. This keeps lookups fast even if the whole document is
     /// on one line.
     checkpoints: Vec<usize>,
+    /// The origins of generated lines, by line number.
+    origins: BTreeMap<u32, Origin>,
 }
 
 /// A 0-based offset into the source.
@@ -60,7 +70,21 @@ impl Source {
                 line_starts.push(Position { byte: byte + 1, character: character + 1 });
             }
         }
-        Source(Arc::new(Lines { name: name.into(), text, line_starts, checkpoints }))
+        Source(Arc::new(Lines {
+            name: name.into(),
+            text,
+            line_starts,
+            checkpoints,
+            origins: BTreeMap::new(),
+        }))
+    }
+
+    pub(crate) fn set_origins(&mut self, origins: BTreeMap<u32, Origin>) {
+        Arc::make_mut(&mut self.0).origins = origins;
+    }
+
+    pub(crate) fn origin(&self, span: Span) -> Option<&Origin> {
+        self.0.origins.get(&span.line)
     }
 
     /// Returns the source's name, usually a file name.

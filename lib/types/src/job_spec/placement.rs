@@ -221,7 +221,7 @@ impl PlacementOptions {
     pub fn max_parallel_error(is_array: bool, is_gang: bool) -> Option<&'static str> {
         if !is_array {
             Some(
-                "`max_parallel` limits the tasks of an array; add `count` or `for_each`, or remove `max_parallel`",
+                "`max_parallel` limits the indexes of an array; add `count` or `for_each`, or remove `max_parallel`",
             )
         } else if is_gang {
             Some("the tasks of a gang all start together; remove `gang` or `max_parallel`")

@@ -488,6 +488,8 @@ pub struct RunRetries {
     pub setup: Vec<u16>,
     /// Whether the first of them has failed, so that the retry cannot continue.
     pub setup_failed: bool,
+    /// The results that retries have kept although they may be out of date, in ascending order.
+    pub kept: Vec<KeptResult>,
 }
 
 canonical!(RunRetries {
@@ -499,8 +501,32 @@ canonical!(RunRetries {
     6: downstream,
     7: automatic,
     8: setup,
-    9: setup_failed
+    9: setup_failed,
+    10: kept
 });
+
+/// A step whose results are older than something that it may depend on (`docs/adr/0196`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeptResult {
+    /// The step's position in the spec.
+    pub position: u16,
+    pub input: ChangedInput,
+}
+
+canonical!(KeptResult { 1: position, 2: input });
+
+/// Something outside a task's definition that can affect its result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ChangedInput {
+    /// The job's upload, or the task's Python packages.
+    Files,
+    /// The image behind a tag.
+    Image,
+    /// A job that the task runs, directly or through other jobs.
+    ChildJob,
+}
+
+canonical!(enum ChangedInput { 1: Files, 2: Image, 3: ChildJob });
 
 /// A manual override of a step's result.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -193,7 +193,7 @@ impl<O> Driver<O> {
         if is_leader {
             election.leader_state.get_or_insert_default().resigned |= self.raw.raft.lead_transferee.is_some();
         } else if election.leader_state.take().is_some_and(|leader_state| !leader_state.resigned) {
-            failure = Some("this member lost leadership");
+            failure = Some("this server lost leadership");
         }
         if term != election.term {
             if election.phase == Phase::Electing {

@@ -78,7 +78,7 @@ impl<O> Driver<O> {
     pub(super) fn on_handshake(&mut self, peer: MemberId, incarnation: u64) {
         self.members.incarnations.insert(peer, incarnation);
         if self.awaiting_handshake.remove(&peer) {
-            tracing::info!(peer, remaining = ?self.awaiting_handshake, "completed the handshake with an initial member");
+            tracing::info!(peer, remaining = ?self.awaiting_handshake, "completed the handshake with an initial server");
         }
     }
 

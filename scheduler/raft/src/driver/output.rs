@@ -95,7 +95,7 @@ pub struct ChangeResult {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This member is not the leader in the proposal's term. The proposal had no effect.
-    #[error("this member is not the leader in the proposal's term")]
+    #[error("this server is not the leader in the proposal's term")]
     NotLeader {
         /// The last known leader.
         leader: Option<MemberId>,
@@ -111,14 +111,14 @@ pub enum ProposeError {
     #[error("leadership changed and the outcome is unknown; retry with the same idempotency key")]
     Unknown,
     /// This member is shutting down. The proposal may be in the log.
-    #[error("this member is shutting down; retry with the same idempotency key")]
+    #[error("this server is shutting down; retry with the same idempotency key")]
     Stopped,
 }
 
 /// A linearizable read failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    #[error("this member is not the leader")]
+    #[error("this server is not the leader")]
     NotLeader {
         /// The last known leader.
         leader: Option<MemberId>,
@@ -127,14 +127,14 @@ pub enum ReadError {
     Timeout,
     #[error("too many pending reads; retry in {retry_after_ms} ms")]
     Busy { retry_after_ms: u64 },
-    #[error("this member is shutting down")]
+    #[error("this server is shutting down")]
     Stopped,
 }
 
 /// A membership change failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    #[error("this member is not the leader")]
+    #[error("this server is not the leader")]
     NotLeader {
         /// The last known leader.
         leader: Option<MemberId>,
@@ -142,9 +142,9 @@ pub enum ChangeError {
     /// Another change is pending, or the leader has not yet applied an entry of its term.
     #[error("another membership change is in progress")]
     InProgress,
-    #[error("member {id} not found")]
+    #[error("server {id} not found")]
     NoSuchMember { id: MemberId },
-    #[error("at least one member must remain at the active site")]
+    #[error("at least one server must remain at the active site")]
     NoActiveMember,
     #[error("no standby responds, so the cluster would stop at once; see `berth operator standby`")]
     WouldFence,
@@ -153,39 +153,39 @@ pub enum ChangeError {
     )]
     NotTheStandbys,
     /// The member lags too far behind to be a useful voter.
-    #[error("member {id} does not respond or has not caught up")]
+    #[error("server {id} does not respond or has not caught up")]
     NotCaughtUp { id: MemberId },
-    #[error("address is already in use by member {id}")]
+    #[error("address is already in use by server {id}")]
     AddressTaken {
         /// The member that has the address.
         id: MemberId,
     },
     /// Too few of the remaining voters have responded recently.
-    #[error("cannot remove member {id}: the remaining live members would not form a quorum")]
+    #[error("cannot remove server {id}: the remaining live servers would not form a quorum")]
     NoLiveQuorum {
         /// The member to remove.
         id: MemberId,
     },
     /// The leader cannot remove itself.
-    #[error("member {id} is the leader; transfer leadership first")]
+    #[error("server {id} is the leader; transfer leadership first")]
     IsLeader { id: MemberId },
     /// Leadership was lost, so the change may or may not take effect.
     #[error("leadership changed and the outcome is unknown")]
     Unknown,
-    #[error("this member is shutting down")]
+    #[error("this server is shutting down")]
     Stopped,
 }
 
 /// A leadership transfer failed to start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    #[error("this member is not the leader")]
+    #[error("this server is not the leader")]
     NotLeader {
         /// The last known leader.
         leader: Option<MemberId>,
     },
     #[error("no live voter to transfer leadership to")]
     NoSuccessor,
-    #[error("this member is shutting down")]
+    #[error("this server is shutting down")]
     Stopped,
 }

@@ -26,7 +26,7 @@ pub(super) struct StopSignal {
 impl StopSignal {
     /// Stops the member. Only the first error is recorded.
     pub(super) fn fail(&self, fatal: FatalError) {
-        tracing::error!(error = &fatal as &dyn std::error::Error, "stopping this member");
+        tracing::error!(error = &fatal as &dyn std::error::Error, "stopping this server");
         let _ = self.fatal.set(fatal);
         self.shutdown.cancel();
     }

@@ -58,8 +58,8 @@ const CACHE_BYTES: usize = 32 << 20;
 pub enum Error {
     /// The stored data is corrupt.
     #[error(
-        "this member's Raft log is corrupt ({reason}). It may have lost acknowledged votes and \
-         entries, so it must not reuse its ID. Run `berth operator remove` on a healthy member, \
+        "this server's Raft log is corrupt ({reason}). It may have lost acknowledged votes and \
+         entries, so it must not reuse its ID. Run `berth operator remove` on a healthy server, \
          empty this data directory, and rejoin with a token from `berth operator join-token server`"
     )]
     Corrupt { reason: String },
@@ -77,7 +77,7 @@ pub enum Error {
     )]
     Format { found: u8 },
     /// The directory already belongs to a member.
-    #[error("the data directory already belongs to member {} of cluster {}", .0.member, .0.cluster)]
+    #[error("the data directory already belongs to server {} of cluster {}", .0.member, .0.cluster)]
     AlreadyInitialized(Identity),
 }
 

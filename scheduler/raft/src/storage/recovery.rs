@@ -50,18 +50,18 @@ pub enum Error {
     Snapshots(#[from] snapshots::Error),
     /// The directory is empty, but the member existed before.
     #[error(
-        "the Raft log is empty, but this data directory was used before. The member has lost its \
-         votes, so it must not reuse its ID. Run `berth operator remove` on a healthy member, and \
+        "the Raft log is empty, but this data directory was used before. The server has lost its \
+         votes, so it must not reuse its ID. Run `berth operator remove` on a healthy server, and \
          rejoin with a token from `berth operator join-token server`"
     )]
     Empty,
     /// The directory belongs to another member.
-    #[error("the data directory belongs to member {} of cluster {}", .found.member, .found.cluster)]
+    #[error("the data directory belongs to server {} of cluster {}", .found.member, .found.cluster)]
     OtherMember {
         /// The owner of the directory.
         found: Identity,
     },
-    #[error("member {member} is not an initial member of the cluster")]
+    #[error("server {member} is not an initial server of the cluster")]
     NotInitialMember { member: MemberId },
 }
 

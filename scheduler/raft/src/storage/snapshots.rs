@@ -39,8 +39,8 @@ const CHUNKS_PER_SYNC: u32 = 16;
 pub enum Error {
     /// The stored data is corrupt.
     #[error(
-        "this member's snapshots are corrupt ({reason}) and the log before them was compacted. Run \
-         `berth operator remove` on a healthy member, empty this data directory, and rejoin with a \
+        "this server's snapshots are corrupt ({reason}) and the log before them was compacted. Run \
+         `berth operator remove` on a healthy server, empty this data directory, and rejoin with a \
          token from `berth operator join-token server`"
     )]
     Corrupt { reason: String },

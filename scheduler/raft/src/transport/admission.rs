@@ -18,16 +18,16 @@ pub enum Rejection {
     /// The peer did not send a valid identity.
     #[error("the caller did not identify itself")]
     Unidentified,
-    #[error("the members belong to different clusters")]
+    #[error("the servers belong to different clusters")]
     OtherCluster,
-    #[error("one of the members predates the cluster's last restore")]
+    #[error("one of the servers predates the cluster's last restore")]
     OtherEpoch,
     /// The peer expected a different member at this address.
-    #[error("a different member was expected at this address")]
+    #[error("a different server was expected at this address")]
     OtherMember,
     /// The peer reconnected with a new data directory, so it has lost its record of the votes it cast.
     #[error(
-        "member {member} previously had a different data directory; remove it with `berth operator \
+        "server {member} previously had a different data directory; remove it with `berth operator \
          remove`, empty its directory, and rejoin with a token from `berth operator join-token \
          server`"
     )]
@@ -35,18 +35,18 @@ pub enum Rejection {
     /// The peer's log was rolled back to an older copy, and has lost entries that the peer had already
     /// reported.
     #[error(
-        "the log of member {member} was rolled back to an older copy. It has lost acknowledged \
+        "the log of server {member} was rolled back to an older copy. It has lost acknowledged \
          votes and entries, so it must not reuse its ID. Remove it with `berth operator remove`, \
          empty its directory, and rejoin with a token from `berth operator join-token server`"
     )]
     RolledBack { member: MemberId },
     #[error(
-        "member {member} was removed from the cluster; to add its host again, empty the data \
+        "server {member} was removed from the cluster; to add its host again, empty the data \
          directory and rejoin with a token from `berth operator join-token server`"
     )]
     Removed { member: MemberId },
     /// This member could not read its records of the peer.
-    #[error("this member cannot read its peer records")]
+    #[error("this server cannot read its peer records")]
     Unavailable,
 }
 

@@ -137,7 +137,7 @@ pub(super) async fn query(shared: &Shared, channel: Channel, payload: Bytes) -> 
     let request = ForwardRequest { identity: Some(shared.own.clone()), requests: vec![payload] };
     let reply = client(channel).forward(request).await?.into_inner();
     let response = reply.results.into_iter().next();
-    into_result(response.ok_or_else(|| Status::unknown("the member's reply is empty"))?)
+    into_result(response.ok_or_else(|| Status::unknown("the server's reply is empty"))?)
 }
 
 /// Collects the requests and reply channels for one call. Skips requests whose callers have gone away,

@@ -63,7 +63,7 @@ impl Service {
         if let (Some(berth_tls::Identity::Server(member)), Some(caller)) = (subject, &caller)
             && caller.member_id != member
         {
-            return Err(Status::permission_denied("the certificate belongs to a different member"));
+            return Err(Status::permission_denied("the certificate belongs to a different server"));
         }
         if let Some(checked) = shared.admission.try_check(caller.as_ref()) {
             return checked.map_err(super::Rejection::to_status);

@@ -55,7 +55,7 @@ fn violation(found: Diagnostic) -> v1::FieldViolation {
         path: found.path,
         code: found.code.to_string(),
         message: found.message,
-        help: found.help.unwrap_or_default(),
+        help: found.help.unwrap_or_else(|| found.why.join("; ")),
         severity: severity.into(),
     }
 }

@@ -141,7 +141,7 @@ impl Join for Api {
     ) -> Result<Response<internal::JoinServerReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         if !is_address(&request.address) {
-            return Err(invalid("address", "must be a host:port that the other members can reach"));
+            return Err(invalid("address", "must be a host:port that the other servers can reach"));
         }
         let server = admitted.server;
         let issuer = Issuer::new(&admitted, &request.public_key)?;
@@ -188,7 +188,8 @@ impl Join for Api {
         // The member may have been added a moment ago, through another server.
         admitted.read(false).await?;
         if admitted.server.log.node().status().borrow().membership.get(*member).is_none() {
-            let message = format!("cannot send the cluster's private keys: server {member} is not a member");
+            let message =
+                format!("cannot send the cluster's private keys: server {member} is not in the cluster");
             return Err(error_status(ErrorCode::Denied, message));
         }
         admitted.audit(audit_event("", "send keys to server", &member.to_string(), [])).await?;
@@ -352,13 +353,13 @@ async fn renew(
 fn check_needs_certificate(server: &Subsystems, id: MemberId, address: &str) -> Result<(), Status> {
     let member = server.log.node().status().borrow().membership.get(id).cloned();
     let member =
-        member.ok_or_else(|| error_status(ErrorCode::UnknownMember, format!("member {id} not found")))?;
+        member.ok_or_else(|| error_status(ErrorCode::UnknownMember, format!("server {id} not found")))?;
     let is_still_joining = member.suffrage == Suffrage::Learner && member.address == address;
     if is_still_joining || server.mixed.load(Ordering::Relaxed) {
         return Ok(());
     }
     let message = format!(
-        "cannot issue a certificate to member {id}: it has already joined; run `berth operator remove {id}`, and \
+        "cannot issue a certificate to server {id}: it has already joined; run `berth operator remove {id}`, and \
          join with an empty data directory"
     );
     Err(error_status(ErrorCode::Denied, message))

@@ -58,7 +58,7 @@ pub(super) async fn plan(
 pub(super) async fn start(admitted: &Authorized<'_>, request: v1::PromoteRequest) -> Result<(), Status> {
     let Subsystems { log, promotion, .. } = admitted.server;
     if request.member_id != log.node().identity().member {
-        return Err(refuse(&format!("this server is not member {}", request.member_id)));
+        return Err(refuse(&format!("this server's ID is not {}", request.member_id)));
     }
     if awaiting_resume(&log.latest().state).is_some() {
         return Ok(());

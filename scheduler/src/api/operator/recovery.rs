@@ -147,13 +147,13 @@ impl Recovery for Api {
         let Subsystems { log, .. } = admitted.server;
         require_leader(log).await?;
         if !log.members().contains(&to) {
-            return Err(error_status(ErrorCode::UnknownMember, format!("member {to} not found")));
+            return Err(error_status(ErrorCode::UnknownMember, format!("server {to} not found")));
         }
         if to == log.node().identity().member {
             return Ok(Response::new(v1::TransferLeaderReply {}));
         }
         let transfer_error = |reason| {
-            error_status(ErrorCode::Membership, format!("member {to} {reason}; see `berth operator members`"))
+            error_status(ErrorCode::Membership, format!("server {to} {reason}; see `berth operator members`"))
         };
         match log.node().transfer_leadership(Some(to)).await {
             Ok(_) => {}

@@ -34,7 +34,7 @@ pub(super) async fn switch_over(
     let is_started = log.membership().active().eq(to.iter().copied());
     if !is_started {
         if request.progress_token.is_some() {
-            let message = "cannot follow the switchover: the members of the active site have changed since it \
+            let message = "cannot follow the switchover: the servers of the active site have changed since it \
                            started; see `berth operator members`";
             return Err(error_status(ErrorCode::Membership, message));
         }
@@ -51,7 +51,7 @@ async fn progress(server: &Subsystems, to: &BTreeSet<MemberId>, token: u64) -> v
     let reply = |waiting_for, progress_token| v1::SwitchOverReply { waiting_for, progress_token };
     let membership = server.log.membership();
     if let Some(id) = to.iter().find(|id| !membership.is_voter(**id)) {
-        return reply(format!("member {id} to become a voter"), 0);
+        return reply(format!("server {id} to become a voter"), 0);
     }
     if membership.is_switching_over() {
         return reply("the former voters to become standbys".to_owned(), 0);
@@ -59,7 +59,7 @@ async fn progress(server: &Subsystems, to: &BTreeSet<MemberId>, token: u64) -> v
     let index = if token == 0 { server.log.latest().applied.index } else { token };
     for &id in to {
         if server.standby_lag.report_of(id).await.is_none_or(|report| report.blob_index < index) {
-            return reply(format!("member {id} to copy all blobs"), index);
+            return reply(format!("server {id} to copy all blobs"), index);
         }
     }
     reply(String::new(), index)

@@ -72,6 +72,7 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
             count: retries.count,
             time: Some(time::timestamp(retries.at.0)),
             by: retries.by.clone(),
+            warnings: state.retry_warnings(run),
         }),
         ..Default::default()
     })
@@ -281,7 +282,8 @@ fn left_behind(state: &State, step: &Step) -> Option<String> {
     };
     Some(format!(
         "left {files} in its working directory{others}; later tasks and runs see only the uploaded files. To share a \
-         file within the run, write it to `${{run.dir}}`; to keep it, to a volume; to discard it, to /tmp"
+         file within the run, write it to `${{run.dir}}`, which the job passes as an argument; to keep it, \
+         to a volume; to discard it, to /tmp"
     ))
 }
 
@@ -326,7 +328,7 @@ fn skip_cause(state: &State, step: &Step, reason: SkipReason) -> String {
         (SkipReason::ExitCode, _) => "exited with one of its `skip_exit_codes`".to_owned(),
         (SkipReason::NotApproved, _) => "an approval before it was not granted".to_owned(),
         (SkipReason::Timeout, _) => "timed out".to_owned(),
-        (SkipReason::NoItems, _) => "it has no items".to_owned(),
+        (SkipReason::NoItems, _) => "it has no indexes".to_owned(),
         _ => reason.as_str().to_owned(),
     }
 }

@@ -7,8 +7,9 @@ use berth_state::State;
 use berth_types::code::Code;
 use berth_types::command::ResolvedData;
 use berth_types::command::reply::Rejection;
-use berth_types::id::DatasetHandle;
+use berth_types::id::{DatasetHandle, JobHandle};
 use berth_types::job_spec::{Input, JobSpec};
+use berth_types::name::pluralize;
 
 use super::violation;
 
@@ -26,6 +27,7 @@ pub(crate) fn violations(
         Ok(after) => {
             let mut found = unlinked(&after, spec).unwrap_or_default();
             found.extend(lost_readers(state, &after, spec));
+            found.extend(lost_windows(state, &after, spec));
             found.extend(
                 shared_locations(spec)
                     .chain(schedule_mismatch(&after, spec))
@@ -96,6 +98,35 @@ fn lost_readers(before: &State, after: &State, spec: &JobSpec) -> Option<FieldVi
     })
 }
 
+/// Warns if the new spec gives the job another dataset, so that the windows it has materialized no longer count.
+fn lost_windows(before: &State, after: &State, spec: &JobSpec) -> Option<FieldViolation> {
+    let old = dataset_of(before, spec)?;
+    let has_windows = before.materializations_in(old).next().is_some();
+    if !has_windows || dataset_of(after, spec)? == old {
+        return None;
+    }
+
+    let message = format!(
+        "the window size or time zone changes, so the windows that {} has materialized no longer count",
+        before.dataset_name(old)
+    );
+    let help = "rebuild those that other jobs still need, or restore the previous size and time zone";
+    Some(warning("outputs", message, help))
+}
+
+/// Warns if applying `spec` to the job discards events that no run has consumed.
+pub(crate) fn lost_events(state: &State, job: JobHandle, spec: &JobSpec) -> Option<FieldViolation> {
+    let waiting = state.event_queue(job)?.waiting();
+    if waiting.is_empty() || spec.events.is_some() {
+        return None;
+    }
+
+    let events = pluralize(waiting.end - waiting.start, "pending event");
+    let message = format!("a spec without `events` discards the job's {events}");
+    let help = "a discarded event starts no run, and is not delivered again";
+    Some(warning("name", message, help))
+}
+
 fn shared_locations(spec: &JobSpec) -> impl Iterator<Item = FieldViolation> {
     let outputs =
         spec.data.iter().flat_map(|data| data.outputs.iter().map(|output| (data.size, &output.uri)));
@@ -154,4 +185,31 @@ fn dataset_of(state: &State, spec: &JobSpec) -> Option<DatasetHandle> {
 
 fn warning(path: &str, message: String, help: &str) -> FieldViolation {
     violation(path.to_owned(), Code::IllegalValue, message, help, Severity::Warning)
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_state::testing::lake::{DAYS, HOURS, Lake, data_job, with_data};
+
+    use super::*;
+
+    #[test]
+    fn warns_only_if_materialized_windows_stop_counting() {
+        let daily = data_job("a/raw", DAYS, &[]);
+        let hourly = data_job("a/raw", HOURS, &[]);
+        let in_berlin = with_data(daily.clone(), |data| data.timezone = "Europe/Berlin".into());
+
+        for (spec, has_run, warns) in
+            [(&hourly, true, true), (&in_berlin, true, true), (&daily, true, false), (&hourly, false, false)]
+        {
+            let mut lake = Lake::with([daily.clone()]);
+            if has_run {
+                lake.fill("a/raw 2026-03-01");
+            }
+
+            let before = lake.cluster.state.clone();
+            lake.apply(spec.clone(), &[]).unwrap();
+            assert_eq!(lost_windows(&before, &lake.cluster.state, spec).is_some(), warns, "{:?}", spec.data);
+        }
+    }
 }

@@ -68,7 +68,7 @@ pub struct DivergedJob {
     pub unknown: bool,
     /// Nodes have run a later version of the job than the one in the backup.
     pub changed: bool,
-    /// A backfill of the job was started after the backup was taken, and will not be resumed.
+    /// A backfill or repair of the job was started after the backup was taken, and will not be resumed.
     pub backfill: bool,
     /// Number of running tasks that will be stopped.
     pub stopped: u64,
@@ -167,8 +167,11 @@ impl Forecast {
             self.cancelled.insert(labels.run);
         }
         let cause = recovered.origin.as_ref().map(|origin| origin.cause);
-        let backfill =
-            matches!(cause, Some(RunCause::Backfill { id, .. }) if after.tables.batches().get(&id).is_none());
+        let backfill = matches!(
+            cause,
+            Some(RunCause::Backfill { id, .. } | RunCause::Repair { id, .. })
+                if after.tables.batches().get(&id).is_none()
+        );
         if changed || backfill || !adopted {
             let diverged = self.diverged_jobs.entry((labels.tenant.clone(), labels.job.clone())).or_default();
             diverged.unknown = job.is_none();

@@ -23,6 +23,7 @@ use super::forecast;
 use super::forecast::{DivergedJob, SkippedTimes};
 use crate::apply::tests::random;
 use crate::runs::assignment;
+use crate::testing::lake::{DAYS, Lake, data_job};
 use crate::testing::{every, parse_job, submit};
 
 const OK: EndReason = EndReason::Succeeded;
@@ -550,4 +551,31 @@ fn one_node_cannot_fill_the_state_with_recovered_attempts() {
     };
     assert_eq!((0..8).filter(|number| report(0, *number)).count(), 4);
     assert!(report(1, 8), "other nodes still have room");
+}
+
+#[test]
+fn forecast_names_a_repair_only_if_the_backup_lacks_it() {
+    for is_in_backup in [false, true] {
+        let mut original = OriginalCluster::new();
+        original.cluster = Lake::with([data_job("a/raw", DAYS, &[])]).cluster;
+        original.save();
+
+        original.cluster.execute(Command::Repair(Lake::request("a/raw 2026-03-01")));
+        original.cluster.advance_all();
+        if is_in_backup {
+            original.save();
+        }
+        let run = original.cluster.active()[0];
+        original.start(run, 0, 0, 0);
+
+        let restored = original.restore(&[0]);
+        let forecast = forecast::plan_resume(
+            &restored.state,
+            &mut SimpleCalendar,
+            assignment::date_in_utc,
+            restored.now,
+            false,
+        );
+        assert_eq!(forecast.diverged_jobs.values().any(|job| job.backfill), !is_in_backup);
+    }
 }

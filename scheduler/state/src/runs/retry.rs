@@ -9,6 +9,7 @@
 //!   retried in full           also waits; its tasks get new records and its outputs are deleted
 //! ```
 
+mod kept;
 pub(super) mod mark;
 mod plan;
 pub(super) mod setup;
@@ -54,7 +55,7 @@ pub(crate) fn retry_run(cx: &mut Change<'_>, retry: &RetryRun) -> Result<Reply, 
     if retry.repair.is_some() && cx.state.run(handle).state == RunState::Active {
         return Err(Rejection::RunNotFinished(retry.run));
     }
-    let plan = Plan::new(cx.state, cx.state.run(handle), retry)?;
+    let mut plan = Plan::new(cx.state, cx.state.run(handle), retry)?;
     if cx.state.spec(plan.spec).data != cx.state.spec(cx.state.run(handle).spec).data {
         return Err(Rejection::SpecDiffers {
             version: plan.version,
@@ -70,9 +71,23 @@ pub(crate) fn retry_run(cx: &mut Change<'_>, retry: &RetryRun) -> Result<Reply, 
     }
     if retry.current {
         tables::run_images::update(cx.state, &handle, expire_pins);
+
+        let mut reads = 0;
+        let current = cx.state.spec(plan.spec);
+        plan.kept.extend(kept::newly_kept(
+            cx.state,
+            cx.state.run(handle),
+            current,
+            &plan.actions,
+            &mut reads,
+        ));
+        cx.spend_on_reads(reads);
     }
     restart_run(cx, handle, &plan, false);
-    Ok(Reply::Done)
+
+    let run = cx.state.tables.runs().get(handle);
+    let warnings = run.map(|run| cx.state.retry_warnings(run)).unwrap_or_default();
+    Ok(if warnings.is_empty() { Reply::Done } else { Reply::RetriedWithWarnings(warnings) })
 }
 
 /// Retries all tasks of a run because its upstream run was retried. If that is not possible, or would ask again for an
@@ -177,6 +192,7 @@ fn restart_run(cx: &mut Change<'_>, handle: RunHandle, plan: &Plan, automatic: b
             automatic,
             setup: plan.setup.clone(),
             setup_failed: false,
+            kept: plan.kept.iter().copied().collect(),
         }));
         run.outdated &= !plan.from_start;
     });

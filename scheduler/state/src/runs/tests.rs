@@ -7,6 +7,7 @@ mod flow;
 mod images;
 pub(crate) mod job_control;
 mod jobs;
+mod kept_results;
 mod params;
 mod queue;
 mod retries;

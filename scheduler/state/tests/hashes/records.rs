@@ -10,12 +10,12 @@ use berth_types::id::{
 };
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{
-    Attempt, AttemptState, ClockHistory, Counters, Cursor, Drain, ExecutorStatus, FileLocation, Header,
-    Interval, Isolation, Job, LatestJoin, MaintenanceWindow, Node, NodeFacts, NodeState, Outcome,
-    OutcomeKind, Outputs, ParamsKey, PastSchedule, Pause, Previous, PreviousTasks, RemovedNode, RequestClass,
-    RequestRecord, Retention, RootCause, Run, RunCause, RunRetries, RunState, RunSummary, RunWait,
-    SpecRecord, Step, StepRetries, StepState, Stopping, Task, TaskState, Tenant, TimeGap, Timer, Unhealthy,
-    Usage,
+    Attempt, AttemptState, ChangedInput, ClockHistory, Counters, Cursor, Drain, ExecutorStatus, FileLocation,
+    Header, Interval, Isolation, Job, KeptResult, LatestJoin, MaintenanceWindow, Node, NodeFacts, NodeState,
+    Outcome, OutcomeKind, Outputs, ParamsKey, PastSchedule, Pause, Previous, PreviousTasks, RemovedNode,
+    RequestClass, RequestRecord, Retention, RootCause, Run, RunCause, RunRetries, RunState, RunSummary,
+    RunWait, SpecRecord, Step, StepRetries, StepState, Stopping, Task, TaskState, Tenant, TimeGap, Timer,
+    Unhealthy, Usage,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::resources::Resources;
@@ -169,6 +169,7 @@ fn add_replies(hashes: &mut Hashes) {
         Reply::Rejected(Rejection::KeyReused),
     ];
     hashes.add_all("reply", &replies);
+    hashes.add("reply retried", &Reply::RetriedWithWarnings(vec!["kept".into()]));
     let [tenant, task, resource] = ["acme", "load", "cpu"].map(str::to_owned);
     let rejections = [
         Rejection::StaleTerm,
@@ -411,6 +412,9 @@ fn run_retries() -> RunRetries {
     RunRetries {
         setup: vec![1],
         setup_failed: true,
+        kept: [ChangedInput::Files, ChangedInput::Image, ChangedInput::ChildJob]
+            .map(|input| KeptResult { position: 1, input })
+            .into(),
         count: 1,
         at: Timestamp(2),
         by: "ann".into(),

@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 use crate::assets;
 use crate::error::ApiError;
 
-static SITE: LazyLock<BTreeMap<String, String>> = LazyLock::new(berth_site::files);
+static SITE: LazyLock<BTreeMap<String, Vec<u8>>> = LazyLock::new(berth_site::files);
 
 pub(crate) async fn get(uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
     let path = uri.path();

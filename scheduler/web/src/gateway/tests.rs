@@ -239,6 +239,7 @@ async fn public_routes_need_no_authentication() {
         ("GET /ui/none.js", 404, "application/json"),
         ("GET /docs/", 200, "text/html"),
         ("HEAD /docs/guides/access-control.md", 200, "text/html"),
+        ("HEAD /docs/images/run.png", 200, "image/png"),
         ("GET /docs/none.html", 404, "application/json"),
         ("GET /v1/openapi.json", 200, "application/json"),
         ("GET /v1/session", 200, "application/json"),

@@ -1,6 +1,7 @@
 // Starts one Chromium instance and one cluster per suite.
 
 import assert from "node:assert/strict";
+import fs from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { after, afterEach, before } from "node:test";
@@ -17,6 +18,17 @@ export const SECTIONS = [
   ...["", "jobs", "runs", "services", "batches", "lineage", "search", "semaphores"],
   ...["nodes", "tenants", "notifications", "connections", "secrets", "tokens", "audit", "servers"],
 ];
+
+const PUBLISHED_SECTIONS = ["overview", "jobs", "runs", "nodes", "tenants", "notifications", "audit", "servers"];
+const PUBLISHED_VIEWS = ["charts", "graph-500-tasks", "lineage", "repair", "run", "search", "source"];
+/** The screenshots that `UPDATE_SCREENSHOTS=1` writes to `docs/images`, and their names there. */
+const PUBLISHED = new Map([
+  ...PUBLISHED_SECTIONS.map((name) => [`three-${name}`, name]),
+  ...PUBLISHED_VIEWS.map((name) => [name, name]),
+  ["graph-10-tasks", "graph"],
+  ["grid", "job"],
+  ["service-rollout", "service"],
+]);
 
 /** Call this inside `describe`. A test fails if a page throws an error or violates the content security policy. */
 export function setUp(prepare) {
@@ -76,10 +88,13 @@ export async function checkPage(page, name, schemes = ["light"]) {
   for (const colorScheme of schemes) {
     await page.emulateMedia({ colorScheme });
     const { violations } = await page.evaluate(() => window.axe.run({ resultTypes: ["violations"], preload: false }));
-    await page.screenshot({
+    const image = await page.screenshot({
       path: join(process.env.BERTH_TEST_SCREENSHOTS, `${name}-${colorScheme}.png`),
       caret: "initial",
     });
+    if (process.env.UPDATE_SCREENSHOTS && colorScheme === "light" && PUBLISHED.has(name)) {
+      fs.writeFileSync(new URL(`../../../../docs/images/${PUBLISHED.get(name)}.png`, import.meta.url), image);
+    }
     assert.deepEqual(
       violations.map(({ id, nodes: [node] }) => `${name}: ${id}: ${node.html} ${node.failureSummary}`),
       [],

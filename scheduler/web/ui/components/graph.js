@@ -4,10 +4,10 @@ import { groupState, number, plural, shownState, tone } from "../format.js";
 import { navigate, taskLink, withQuery } from "../router.js";
 import { html, useMemo, useState } from "../ui.js";
 import { State, percent } from "./basics.js";
-import { edgePath, itemsOf, layOut, relativesOf } from "./graph/layout.js";
+import { edgePath, itemsOf, layOut, neighborhoodOf, relativesOf } from "./graph/layout.js";
 import { Viewport } from "./graph/viewport.js";
 
-/** In a job with more tasks, groups start collapsed. */
+/** In a job with more tasks, groups start collapsed, and a task can be shown with only its neighbors. */
 const EXPANDED_TASKS_MAX = 40;
 const NO_STEPS = [];
 const CLOCK = "M8 2a6 6 0 1 0 .1 0M8 5v3l2 2";
@@ -28,8 +28,8 @@ const ICONS = {
 const setQuery = (changes) => navigate(withQuery(changes), { replace: true });
 const spaced = (keyword) => keyword.replaceAll("_", " ");
 
-/** @param {{ box: import("./graph/layout.js").Box, steps: Schemas["StepView"][], marks: object, onToggle: Function }} props */
-function Step({ box: { item, isOpen, x, y, width, height }, steps, marks, onToggle }) {
+/** @param {{ box: import("./graph/layout.js").Box, steps: Schemas["StepView"][], marks: object, href: string, onToggle: Function }} props */
+function Step({ box: { item, isOpen, x, y, width, height }, steps, marks, href, onToggle }) {
   const isGroup = item.members.length > 0;
   const [step] = steps;
   const state = step && (isGroup ? groupState(steps) : shownState(step));
@@ -76,7 +76,7 @@ function Step({ box: { item, isOpen, x, y, width, height }, steps, marks, onTogg
   };
   return isGroup
     ? html`<div ...${box}><button title=${title} aria-expanded=${isOpen} onClick=${onToggle}>${content}</button></div>`
-    : html`<a ...${box} title=${title} href=${taskLink(item.name)}>${content}</a>`;
+    : html`<a ...${box} title=${title} href=${href}>${content}</a>`;
 }
 
 /** Counts the steps in each state. A click searches for that state. */
@@ -88,12 +88,23 @@ function Legend({ steps, find, onFind }) {
   return html`<div class="legend">${[...Map.groupBy(steps, shownState)].map(entry)}</div>`;
 }
 
+/** Returns the box of a task or of the closed group around it. Defaults to a box in the first column. */
+function boxOf(boxes, task) {
+  const leaves = boxes.filter(({ isOpen }) => !isOpen);
+  return leaves.find(({ item }) => item.tasks.includes(task)) ?? leaves.toSorted((one, other) => one.x - other.x)[0];
+}
+
 /** @param {{ spec: Schemas["SpecSummary"], steps?: Schemas["StepView"][], selected?: string, query: Query }} props */
 export function Graph({ spec, steps = NO_STEPS, selected, query }) {
   const items = useMemo(() => itemsOf(spec), [spec]);
   const byName = useMemo(() => new Map(steps.map((step) => [step.name, step])), [steps]);
   const [position, setPosition] = useState(0);
-  const [opened, setOpened] = useState(null);
+  const [lastToggle, setLastToggle] = useState(null);
+
+  // The default selection moves as a run progresses. The view follows only a failure or the user's choice.
+  const [firstSelected] = useState(selected);
+  const followsSelection = Boolean(query.task) || byName.get(selected)?.failed > 0;
+  const subject = followsSelection ? selected : firstSelected;
 
   const find = query.find?.trim().toLowerCase();
   const isMatch = (name) =>
@@ -101,15 +112,24 @@ export function Graph({ spec, steps = NO_STEPS, selected, query }) {
   const matches = find ? spec.tasks.map(({ name }) => name).filter(isMatch) : [];
   const match = items.get(matches.at(position % matches.length));
 
+  // In a large graph, a task's neighbors can be too far apart for any readable scale, so they get their own layout.
+  const isLarge = spec.tasks.length > EXPANDED_TASKS_MAX;
+  const canIsolate = isLarge && spec.tasks.some(({ name }) => name === selected);
+  const isolated = canIsolate && followsSelection && !find && query.scope !== "all" ? selected : null;
+  const scope = isLarge && !isolated ? "all" : "";
+  const toggleScope = () => {
+    setLastToggle(null);
+    setQuery(isolated ? { scope: "all" } : { scope: "", find: "", task: selected });
+  };
+
   // The URL lists the groups that differ from the default. Those around the current match are always open.
   const groups = spec.groups.map(({ name }) => name);
-  const startsClosed = spec.tasks.length > EXPANDED_TASKS_MAX;
   const toggled = query.toggled === "*" ? groups : (query.toggled?.split(",") ?? []);
-  const closed = groups.filter((name) => toggled.includes(name) !== startsClosed && !match?.groups.includes(name));
+  const closed = groups.filter((name) => toggled.includes(name) !== isLarge && !match?.groups.includes(name));
   const close = (names, opened = null) => {
-    const differing = groups.filter((name) => names.includes(name) !== startsClosed);
-    setOpened(opened);
-    setQuery({ toggled: differing.length === groups.length ? "*" : differing.join(), find: "" });
+    const differing = groups.filter((name) => names.includes(name) !== isLarge);
+    setLastToggle({ opened, subject });
+    setQuery({ toggled: differing.length === groups.length ? "*" : differing.join(), find: "", scope });
   };
   const toggle = (name) =>
     closed.includes(name)
@@ -119,12 +139,21 @@ export function Graph({ spec, steps = NO_STEPS, selected, query }) {
         )
       : close([...closed, name]);
 
-  const { boxes, edges, width, height } = useMemo(() => layOut(items, new Set(closed)), [items, closed.join()]);
+  const { boxes, edges, width, height } = useMemo(
+    () => layOut(isolated ? neighborhoodOf(items, isolated) : items, new Set(closed)),
+    [items, isolated, closed.join()],
+  );
   const lines = useMemo(() => {
     const related = relativesOf(items, selected);
     const traced = edges.filter(({ from, to }) => related.has(from) && related.has(to));
     return html`<path d=${edges.map(edgePath).join("")} /><path class="traced" d=${traced.map(edgePath).join("")} />`;
   }, [edges, selected]);
+
+  const findTarget = () => {
+    if (match) return boxOf(boxes, match.name);
+    if (isolated || !lastToggle || lastToggle.subject !== subject) return boxOf(boxes, subject);
+    return boxes.find(({ item }) => item.name === lastToggle.opened);
+  };
 
   const matching = new Set(matches);
   const renderBox = (box) => {
@@ -134,7 +163,7 @@ export function Graph({ spec, steps = NO_STEPS, selected, query }) {
       "data-match": name === match?.name ? "current" : !box.isOpen && tasks.some((task) => matching.has(task)),
     };
     return html`<${Step} key=${name} box=${box} steps=${tasks.flatMap((task) => byName.get(task) ?? [])}
-      marks=${marks} onToggle=${() => toggle(name)} />`;
+      marks=${marks} href=${taskLink(name, "", { scope })} onToggle=${() => toggle(name)} />`;
   };
   const onFind = (text) => {
     setPosition(0);
@@ -153,16 +182,22 @@ export function Graph({ spec, steps = NO_STEPS, selected, query }) {
       </span>
       ${match && html`<a href=${taskLink(match.name)}>Select ${match.name}</a>`}
       ${matches.length > 1 && html`<button title="Next match (Enter)" onClick=${() => setPosition(position + 1)}>Next</button>`}
-      ${
-        groups.length > 0 &&
-        html`<div class="tools">
-          <button onClick=${() => close([])}>Expand all</button>
-          <button onClick=${() => close(groups)}>Collapse all</button>
-        </div>`
-      }
+      <div class="tools">
+        ${
+          canIsolate &&
+          html`<button onClick=${toggleScope}>
+            ${isolated ? `Show all ${plural(spec.tasks.length, "task")}` : "Show neighbors"}
+          </button>`
+        }
+        ${
+          groups.length > 0 &&
+          !isolated &&
+          html`<button onClick=${() => close([])}>Expand all</button>
+            <button onClick=${() => close(groups)}>Collapse all</button>`
+        }
+      </div>
     </div>
-    <${Viewport} width=${width} height=${height} footer=${footer}
-      target=${boxes.find(({ item }) => item.name === (match?.name ?? opened))}>
+    <${Viewport} width=${width} height=${height} footer=${footer} target=${findTarget()}>
       <svg class="edges" width=${width} height=${height} aria-hidden="true">${lines}</svg>
       ${boxes.map(renderBox)}
     <//>`;

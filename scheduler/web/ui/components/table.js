@@ -53,11 +53,14 @@ export function VirtualTable({
 }) {
   const rowPx = dense ? DENSE_ROW_PX : ROW_PX;
   const box = useRef(null);
+  const selectedRow = isSelected ? items.findIndex(isSelected) : -1;
   useLayoutEffect(() => {
-    // Start with the selected row in view.
-    const top = (isSelected ? items.findIndex(isSelected) : 0) * rowPx;
+    // Show the selected row once it has loaded, unless the user has scrolled.
+    if (selectedRow < 0 || box.current.scrollTop > 0) return;
+
+    const top = selectedRow * rowPx;
     if (top + 2 * rowPx > box.current.clientHeight) box.current.scrollTop = top - 3 * rowPx;
-  }, []);
+  }, [selectedRow >= 0]);
   const row = (item, offset) => html`<${Row} key=${first + offset} columns=${columns} item=${item}
     style=${{ height: `${rowPx}px` }} aria-rowindex=${first + offset + 2} aria-current=${isSelected?.(item)} />`;
   return html`<div class="rows paged ${dense ? "dense" : ""}" tabindex="0" role="group" aria-label=${label}

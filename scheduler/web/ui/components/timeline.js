@@ -41,7 +41,9 @@ function Track({ task, from, until }) {
 /** One bar for a whole step, divided by the states of its tasks. */
 function StepTrack({ step, from, until }) {
   const [start, end] = [step.placed_ms, step.ended_ms ?? until];
-  if (!start && step.skip_cause) return html`<span class="dim"><${Message} text=${step.skip_cause} /></span>`;
+  if (!start && step.skip_cause) {
+    return html`<span class="dim" title=${step.skip_cause}><${Message} text=${step.skip_cause} /></span>`;
+  }
   if (!start || end < from) return html`<span class="track" />`;
   const counts = {
     [step.tolerated ? "wait" : "bad"]: step.failed,
@@ -111,9 +113,12 @@ function rowState(row, tolerated) {
 }
 
 function nodeOrCounts(row) {
-  if (isTask(row)) return row.attempts.at(-1)?.node ?? "–";
+  if (isTask(row)) {
+    const node = row.attempts.at(-1)?.node;
+    return node ? html`<span title=${node}>${node}</span>` : "–";
+  }
   if (!(row.array || row.members) || !row.placed_ms) return "–";
-  return html`<span class="dim">${number(row.succeeded)} of ${number(row.size)} succeeded</span>`;
+  return html`<span class="dim">${number(row.succeeded)} of ${number(row.size)}<span class="wide-only"> succeeded</span></span>`;
 }
 
 /** A row per step, followed by the tasks of the `open` array and by the first `failures` of the others. */
@@ -158,10 +163,10 @@ export function Timeline({ run, failures, from, selected, query }) {
     return grouped.has(row.name) ? html`<div class="member">${link}</div>` : link;
   };
   const columns = [
-    { name: "Task", width: "20%", cell: name },
-    { name: "State", width: "10rem", cell: (row) => html`<${State} of=${rowState(row, tolerated)} />` },
-    { name: "Node", width: "12rem", cell: nodeOrCounts },
-    { name: "Duration", width: "6rem", cell: elapsed },
+    { name: "Task", width: "26%", cell: name },
+    { name: "State", width: "var(--state-width, 10rem)", cell: (row) => html`<${State} of=${rowState(row, tolerated)} />` },
+    { name: "Node", width: "var(--node-width, 12rem)", cell: nodeOrCounts },
+    { name: "Duration", width: "var(--duration-width, 6rem)", cell: elapsed },
     {
       head: html`<span class="axis">${ticks}</span>`,
       cell: (row) =>

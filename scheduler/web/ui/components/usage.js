@@ -26,8 +26,8 @@ export const QUEUE_COLUMNS = [
     cell: ({ tenant, job, run, task }) =>
       html`<${JobName} tenant=${tenant} job=${job} href=${runLink(run, { task })} />`,
   },
-  { name: "Step", width: "12%", cell: (entry) => entry.task },
-  { name: "Tasks", width: "5.5rem", cell: (entry) => number(entry.ready) },
+  { name: "Task", width: "12%", cell: (entry) => entry.task },
+  { name: "Ready", width: "5.5rem", cell: (entry) => number(entry.ready) },
   { name: "Priority", width: "5.5rem", cell: (entry) => entry.priority },
   { name: "Run created", width: "7rem", cell: (entry) => html`<${Time} ms=${entry.created_ms} />` },
   {

@@ -85,9 +85,14 @@ function Actions({ run }) {
 }
 
 /** Returns the task selected in the URL. Defaults to the failed task, or to the last step that has started. */
-function select({ steps }, failed, query) {
+function select({ steps, tasks_failed }, failed, query) {
   if (query.task) return { task: query.task, index: Number(query.index ?? failed?.index) || 0 };
   if (failed) return { task: failed.name, index: failed.index };
+
+  // The failures are still loading, but the timeline and the graph must open at the right place.
+  const failing = steps.find((step) => step.failed > 0 && !step.tolerated);
+  if (tasks_failed > 0 && failing) return { task: failing.name, index: 0 };
+
   const step =
     steps.find((step) => step.live || step.backoff) ?? steps.findLast((step) => step.succeeded || step.failed);
   return { task: (step ?? steps[0]).name, index: 0 };
@@ -123,10 +128,12 @@ function Details({ run, query }) {
     <${PendingApprovals} run=${run} />
     <${Waits} run=${run} />
     <${Warnings} run=${run} />
-    <${Card} title="Tasks" tools=${tools}>
-      ${isGraph ? html`<${Loaded} from=${withSpec}>${graph}<//>` : timeline}
-    <//>
+    <div class="run-tasks ${isGraph ? "with-graph" : ""}">
+      <${Card} title="Tasks" tools=${tools}>
+        ${isGraph ? html`<${Loaded} from=${withSpec}>${graph}<//>` : timeline}
+      <//>
+      <${Task} run=${run} selected=${selected} query=${query} />
+    </div>
     <${ControlTasks} run=${run} />
-    <${Why} run=${run} />
-    <${Task} run=${run} selected=${selected} query=${query} />`;
+    <${Why} run=${run} />`;
 }

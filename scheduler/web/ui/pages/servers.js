@@ -10,7 +10,7 @@ const REACHABILITY = { true: "reachable", false: "unreachable", null: "unknown" 
 const memberStatus = ({ reachable, healthy }) => (reachable && !healthy ? "unhealthy" : REACHABILITY[reachable]);
 
 const COLUMNS = [
-  { name: "Member", width: "7rem", cell: (member) => member.id },
+  { name: "ID", width: "7rem", cell: (member) => member.id },
   { name: "Role", cell: ({ role }) => (role === "leader" ? html`<b>${role}</b>` : role) },
   { name: "Status", cell: (member) => html`<${State} of=${memberStatus(member)} />` },
   { name: "Client address", cell: (member) => member.client_address ?? "–" },
@@ -21,7 +21,7 @@ const COLUMNS = [
 const lag = (ms) => (ms === null ? "unknown" : duration(ms));
 
 const STANDBY_COLUMNS = [
-  { name: "Member", width: "7rem", cell: (standby) => standby.id },
+  { name: "ID", width: "7rem", cell: (standby) => standby.id },
   { name: "Status", cell: ({ reachable }) => html`<${State} of=${REACHABILITY[reachable]} />` },
   { name: "Entries behind", cell: ({ lag_entries }) => (lag_entries === null ? "unknown" : number(lag_entries)) },
   { name: "Log lag", cell: (standby) => lag(standby.lag_ms) },
@@ -38,7 +38,7 @@ function Standbys() {
 }
 
 const properties = (status) => ({
-  Member: status.member_id,
+  ID: status.member_id,
   Version: status.version,
   Uptime: duration(status.uptime_ms),
   Term: status.term,
@@ -56,9 +56,9 @@ export function Servers() {
   return html`
     <${Heading} title="Servers" />
     ${status.data?.alarms.map((message) => html`<${ErrorMessage} error=${{ message }} />`)}
-    <${Card} title="Members">
+    <${Card} title="All servers">
       <${Loaded} from=${members}>
-        ${({ items }) => html`<${Table} label="Members" columns=${COLUMNS} items=${items} empty="No known members." />`}
+        ${({ items }) => html`<${Table} label="All servers" columns=${COLUMNS} items=${items} empty="No known servers." />`}
       <//>
     <//>
     <${Standbys} />

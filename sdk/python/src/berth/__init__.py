@@ -13,11 +13,13 @@ Every task imports this package, so each name is loaded on first use. `__init__.
 
 import sys
 
+__version__ = "0.1.0"
+
 _MODULES = {
     "_decorators": "TaskFunction GroupFunction branch group job task",
     "_task": "Connection Skip Stopped connection output params progress secret",
     "_values.tagged": "register_type",
-    "_authoring.blocks": "chain else_ finally_ if_ on_failure step",
+    "_authoring.blocks": "add_task chain else_ finally_ if_ on_failure",
     "_authoring.placeholders": "RUN_DATE",
     "_dbt.group": "dbt",
     "_spec": "Job Spec",

@@ -1,9 +1,9 @@
+from ._authoring.blocks import add_task as add_task
 from ._authoring.blocks import chain as chain
 from ._authoring.blocks import else_ as else_
 from ._authoring.blocks import finally_ as finally_
 from ._authoring.blocks import if_ as if_
 from ._authoring.blocks import on_failure as on_failure
-from ._authoring.blocks import step as step
 from ._authoring.placeholders import RUN_DATE as RUN_DATE
 from ._client import AsyncClient as AsyncClient
 from ._dbt.group import dbt as dbt
@@ -54,3 +54,5 @@ from ._views import Task as Task
 from ._views import Tenant as Tenant
 from ._views import TokenInfo as TokenInfo
 from ._views import Usage as Usage
+
+__version__: str

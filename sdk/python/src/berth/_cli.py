@@ -1,7 +1,7 @@
 """What the CLI does with Python: `python -m berth._cli FUNCTION DIR`.
 
 The function's arguments are in `DIR/request.json`. `DIR/reply.json` receives `{"Ok": result}`, or
-`{"Err": message}` if the dependencies are at fault.
+`{"Err": message}` if the dependencies or the fields of a job are at fault.
 """
 
 from __future__ import annotations
@@ -17,8 +17,17 @@ from typing import Any
 
 from . import _context, _dependencies, _project
 from ._dependencies import Declaration, DependencyError
-from ._errors import GraphError
+from ._errors import GraphError, Invalid
+from ._runtime import imports
 from ._runtime.failure import print_traceback
+from ._spec import Job
+
+_PARENTS_SEARCHED = 3
+"""How many directories above the project are searched for a missing module."""
+
+
+class _FieldError(Exception):
+    """An error whose message names the file and line, so that it needs no traceback."""
 
 
 def interpreter(file: str, environments: str) -> str:
@@ -66,8 +75,28 @@ def export(file: str) -> dict[str, Any]:
     return {
         "root": str(roots.pop().resolve()),
         "extra_files": {path: text for job in jobs for path, text in job.extra_files.items()},
-        "jobs": [{"spec": json.loads(job.text), "warnings": job.warnings} for job in jobs],
+        "jobs": [_export_job(job) for job in jobs],
     }
+
+
+def _export_job(job: Job) -> dict[str, Any]:
+    try:
+        spec = json.loads(job.text)
+    except (GraphError, Invalid) as error:
+        raise _FieldError(error) from None
+    return {"spec": spec, "origins": job._source_map.export(spec), "warnings": job.warnings}
+
+
+def _explain_import(error: ModuleNotFoundError, root: Path) -> str:
+    if hint := imports.explain_local(error, root, list(root.parents)[:_PARENTS_SEARCHED]):
+        return hint
+    if error.name and imports.is_in_local_package(error.name, root):
+        package, _, module = error.name.rpartition(".")
+        return f"`{package}` is part of the project, and has no module `{module}`"
+    return (
+        "declare the package in pyproject.toml, requirements.txt or the file's PEP 723 metadata; then "
+        "install it for this interpreter, or let uv do so by running berth without a virtualenv"
+    )
 
 
 def pin(root: str | None, declarations: dict[str, Any]) -> dict[str, Any]:
@@ -86,12 +115,16 @@ def main() -> int:
     exchange, directory = Path(sys.argv[2]).absolute(), os.getcwd()
     del sys.argv[1:]
     sys.dont_write_bytecode = True
+    request = json.loads((exchange / "request.json").read_bytes())
     try:
-        reply = {"Ok": function(**json.loads((exchange / "request.json").read_bytes()))}
-    except DependencyError as error:
+        reply = {"Ok": function(**request)}
+    except (DependencyError, _FieldError) as error:
         reply = {"Err": str(error)}
     except (Exception, SystemExit) as error:
         print_traceback(error, directory)
+        if function is export and isinstance(error, ModuleNotFoundError):
+            root = _project.find_root(_absolute(os.path.join(directory, request["file"])))
+            print(f"help: {_explain_import(error, root)}", file=sys.stderr)
         return 1
     (exchange / "reply.json").write_text(json.dumps(reply), "utf-8")
     return 0

@@ -27,7 +27,7 @@ from ._errors import (
 from ._logs import LogLine, LogReader
 from ._method import Reply, Request, StreamingMethod, UnaryMethod
 from ._pool import Pool
-from ._rejections import errors_among
+from ._rejections import describe, errors_among
 from ._spec import Job, Spec, as_text, resolved_text
 from ._views import (
     Applied,
@@ -112,6 +112,7 @@ class AsyncClient:
         with _writing(idempotency_key):
             request = await self._prepare_submit(spec)
             reply = await self._write(stubs.Jobs.Submit, request, idempotency_key)
+        _warn_about_dates(reply, request.job)
         return Applied(f"{request.tenant}/{request.job}", reply.version, reply.changed)
 
     async def job(self, name: str) -> JobInfo:
@@ -170,6 +171,7 @@ class AsyncClient:
             tenant, name = await self._split_name(name)
             request = jobs_pb2.RollbackJobRequest(tenant=tenant, job=name, version=version)
             reply = await self._write(stubs.Jobs.Rollback, request, idempotency_key)
+        _warn_about_dates(reply, request.job)
         return Applied(f"{tenant}/{name}", reply.version, reply.changed)
 
     async def set_calendar(
@@ -355,12 +357,16 @@ class AsyncClient:
     ) -> None:
         """Retries the failed tasks of a finished run, plus `tasks` and everything downstream of them.
 
-        With `current`, the run uses the latest version of its job.
+        With `current`, the run uses the latest version of its job. A warning names the results that it keeps
+        although their files, packages, image or child job may have changed.
         """
         request = runs_pb2.RetryRunRequest(run=_id(run), current=current)
         getattr(request, "from").extend(tasks)
         with _writing(idempotency_key):
-            await self._write(stubs.Runs.Retry, request, idempotency_key)
+            reply = await self._write(stubs.Runs.Retry, request, idempotency_key)
+
+        for warning in reply.warnings:
+            warnings.warn_explicit(warning, UserWarning, reply.run, 0)
 
     async def mark_task(
         self, run: Run | str, task: str, *, succeeded: bool, note: str, idempotency_key: str | None = None
@@ -818,8 +824,7 @@ class AsyncClient:
             request.as_of = as_of if isinstance(as_of, str) else as_of.isoformat()
 
         reply = await self._write(stubs.Jobs.Submit, request, idempotency_key)
-        for note in reply.date_notes:
-            warnings.warn_explicit(note, UserWarning, request.job, 0)
+        _warn_about_dates(reply, request.job)
         if reply.triggers_inactive:
             print(f"warning: the triggers of `{request.job}` are inactive until `apply`", file=sys.stderr)
         return reply.run
@@ -862,7 +867,7 @@ class AsyncClient:
         return jobs_pb2.SubmitRequest(tenant=spec.tenant, job=spec.name, spec=spec)
 
     async def _read_upload(self, source: Spec | Job, spec: JobSpec) -> _upload.Upload | None:
-        extra_files = {**source.extra_files} if isinstance(source, Job) else {}
+        extra_files = {} if isinstance(source, Spec) else {**source.extra_files}
         extra_files.update(await _pins.resolve(self._pool, spec, source.upload))
         if source.upload is None and not extra_files:
             return None
@@ -876,11 +881,13 @@ class AsyncClient:
             text=resolved_text(spec), name=spec.name, tenant=await self._default_tenant()
         )
         parsed = await self._pool.call(stubs.Jobs.Parse, text)
+        if isinstance(spec, Job):
+            parsed.report = describe(parsed.violations, spec)
         if not parsed.HasField("spec"):
             raise Invalid(parsed.report, violations=errors_among(parsed.violations))
         request = jobs_pb2.ValidateRequest(spec=parsed.spec)
         violations = (await self._pool.call(stubs.Jobs.Validate, request)).violations
-        report = "\n".join("; ".join(filter(None, [f"{v.path}: {v.message}", v.help])) for v in violations)
+        report = describe(violations, spec, [task.name for task in parsed.spec.tasks])
         if any(v.severity == SEVERITY_ERROR for v in violations):
             raise Invalid(report, violations=errors_among(violations))
         for warning in filter(
@@ -888,6 +895,11 @@ class AsyncClient:
         ):
             warnings.warn_explicit(warning, SpecWarning, spec.name, 0)
         return parsed.spec
+
+
+def _warn_about_dates(reply: jobs_pb2.SubmitReply, job: str) -> None:
+    for note in reply.date_notes:
+        warnings.warn_explicit(note, UserWarning, job, 0)
 
 
 @contextmanager

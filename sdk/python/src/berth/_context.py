@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from _thread import get_ident
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from types import FrameType
     from typing import Any
 
@@ -20,6 +22,12 @@ defined_jobs: list[Job] | None = None
 call: dict[str, Any] | None = None
 """On a node, the function call that this process carries out. Its `root` is the project's directory."""
 
+# Only tasks and their child processes import the copy of this package in an upload. However a child was
+# started, it must not record the jobs of the modules that it imports.
+_root, _directory = os.path.split(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
+if _directory == ".berth":
+    call = {"root": _root}
+
 
 def recorder() -> Graph | None:
     return recorders.get(get_ident())
@@ -31,6 +39,14 @@ def running_module() -> dict[str, Any]:
     while frame and frame.f_code.co_name != "<module>":
         frame = frame.f_back
     return frame.f_globals if frame else {}
+
+
+def call_sites(fields: Iterable[str]) -> dict[str, tuple[str, int]]:
+    """Returns the file and line of the current call into the SDK, for each field and for the empty name."""
+    frame = sys._getframe()
+    while frame.f_back and frame.f_globals.get("__name__", "").startswith("berth."):
+        frame = frame.f_back
+    return dict.fromkeys(["", *fields], (os.path.abspath(frame.f_code.co_filename), frame.f_lineno))
 
 
 def call_job(job: Any, params: dict[str, object]) -> Any:

@@ -1,19 +1,33 @@
 """The decorators. Their types are in `_decorators.pyi`, because tasks start faster without `typing`."""
 
+import sys
+
 from . import _context
 
 _AIRFLOW_METHODS = {"expand": "map(values)", "partial": "map(values, name=value)", "override": "options(...)"}
 
 
 class _Decorated:
-    def __init__(self, function, name, fields):
-        self.__wrapped__, self._name, self._fields = function, name, fields
+    def __init__(self, function, name, fields, sites):
+        self.__wrapped__, self._name, self._fields, self._sites = function, name, fields, sites
         for attribute in ("__module__", "__name__", "__qualname__", "__doc__"):
             setattr(self, attribute, getattr(function, attribute))
 
     def __call__(self, /, *args, **kwargs):
         graph = _context.recorder()
         return graph.call(self, args, kwargs) if graph else self.__wrapped__(*args, **kwargs)
+
+    def __reduce__(self):
+        """Pickles by name, like a function. The wrapped function cannot, because its name is now ours."""
+        exported = sys.modules.get(self.__module__)
+        for part in self.__qualname__.split("."):
+            exported = getattr(exported, part, None)
+        if exported is self:
+            return self.__qualname__
+
+        if isinstance(exported, _Decorated) and exported.__wrapped__ is self.__wrapped__:
+            return exported.options, (self._name,), {"_fields": self._fields, "_sites": self._sites}
+        return type(self), (self.__wrapped__, self._name, self._fields, self._sites)
 
     def __getattr__(self, attribute):
         remedy = f"; use `.{_AIRFLOW_METHODS[attribute]}`" if attribute in _AIRFLOW_METHODS else ""
@@ -30,7 +44,8 @@ class _Decorated:
 
     def options(self, name=None, **fields):
         """Returns a copy with a different name or different fields."""
-        return type(self)(self.__wrapped__, name or self._name, {**self._fields, **fields})
+        sites = {**self._sites, **_context.call_sites([*fields, "name"] if name else fields)}
+        return type(self)(self.__wrapped__, name or self._name, {**self._fields, **fields}, sites)
 
 
 class TaskFunction(_Decorated):
@@ -60,11 +75,11 @@ class _UnrecordedJob:
         return getattr(self._record(), attribute)
 
 
-def _define_job(function, name, fields):
+def _define_job(function, name, fields, sites):
     def record():
         from ._authoring.job import FunctionJob
 
-        return FunctionJob(function, name, fields)
+        return FunctionJob(function, name, fields, sites)
 
     name = name or default_name(function)
     return _UnrecordedJob(name, record) if _context.call and _context.call.get("job") != name else record()
@@ -75,11 +90,19 @@ def default_name(function):
 
 
 def _decorate(wrap, name, fields):
-    return wrap(name, None, fields) if callable(name) else lambda function: wrap(function, name, fields)
+    sites = _context.call_sites([*fields, "name"])
+    if callable(name):
+        return wrap(name, None, fields, sites)
+    return lambda function: wrap(function, name, fields, sites)
 
 
 def task(name=None, **fields):
-    """Turns a function into a task. Takes task fields, `requirements`, `secrets` and `serializer`."""
+    """Turns a function into a task. Takes task fields, `requirements`, `secrets` and `serializer`.
+
+    In `retry`, `on` and `not_on` also accept exception classes, which match as in `except`. An attempt that
+    raises one exits with 220 for `on`, and with 221 for `not_on`. In a job's `defaults`, classes match only
+    the failures of task functions.
+    """
     return _decorate(TaskFunction, name, fields)
 
 
@@ -89,7 +112,7 @@ def branch(name=None, **fields):
 
 
 def group(name=None, **fields):
-    """Turns a function that calls tasks into a group. With `map`, each item moves through it on its own."""
+    """Turns a function that calls tasks into a group. With `map`, each index moves through it on its own."""
     return _decorate(GroupFunction, name, fields)
 
 

@@ -22,6 +22,7 @@ class _Decorated(Generic[P, R]):
     __wrapped__: Callable[P, R]
     _name: str | None
     _fields: dict[str, Any]
+    _sites: dict[str, tuple[str, int]]
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R: ...
     def map(self, values: Iterable[Any], /, **kwargs: Any) -> list[R]: ...
 

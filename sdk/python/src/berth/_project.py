@@ -14,15 +14,11 @@ ENTRY_POINT = ".berth/run.py"
 _ENTRY_POINT_TEXT = """\
 import os
 
-from berth import _context
 from berth._runtime import main
 
 root = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 if __name__ == "__main__":
     main(root)
-else:
-    # A worker of `multiprocessing` imports the task's module again, and must not record its jobs.
-    _context.call = {"root": root}
 """
 _PACKAGE = Path(__file__).parent
 _SHIPPED = ("__init__", "_context", "_decorators", "_errors", "_project", "_spec", "_task", "_*/*")

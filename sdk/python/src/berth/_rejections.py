@@ -1,7 +1,8 @@
 """Converts the servers' error messages to exceptions."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
+from ._authoring.origins import split_path
 from ._errors import (
     Conflict,
     Denied,
@@ -14,6 +15,7 @@ from ._errors import (
     Unavailable,
     Violation,
 )
+from ._spec import Job, Spec
 from .v1 import errors_pb2 as wire
 
 _ERROR_TYPES: dict[int, type[Error]] = {
@@ -36,6 +38,26 @@ def from_detail(detail: wire.ErrorDetail) -> Error:
     if detail.error == wire.ERROR_CODE_INVALID:
         return Invalid(detail.message, detail.code, errors_among(detail.violations))
     return _ERROR_TYPES.get(detail.error, Conflict)(detail.message, detail.code)
+
+
+def describe(violations: Sequence[wire.FieldViolation], spec: Spec | Job, tasks: Sequence[str] = ()) -> str:
+    """Returns a line for each violation. For a job, it starts with the Python file and line.
+
+    The paths into a parsed spec number its `tasks`, whose order differs from that in the text.
+    """
+    document = spec._spec() if violations and isinstance(spec, Job) else {}
+    lines = []
+    for violation in violations:
+        line = "; ".join(filter(None, [f"{violation.path}: {violation.message}", violation.help]))
+        if isinstance(spec, Job):
+            match split_path(violation.path):
+                case ["tasks", index, *keys] if index.isdigit() and int(index) < len(tasks):
+                    origin = spec._source_map.locate(tasks[int(index)], keys)
+                case _:
+                    origin = spec._source_map.locate_path(document, violation.path)
+            line = f"{origin}: {violation.code}: {line}"
+        lines.append(line)
+    return "\n".join(lines)
 
 
 def errors_among(violations: Iterable[wire.FieldViolation]) -> list[Violation]:

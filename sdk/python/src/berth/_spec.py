@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 from collections.abc import Mapping
@@ -11,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from . import _context
+from ._authoring.origins import SourceMap, walk
 from ._errors import Invalid
 
 if TYPE_CHECKING:
@@ -60,6 +62,7 @@ class Job:
         self.upload = None if upload is None else Path(upload).absolute()
         self._document: dict[str, Any] = {"apiVersion": "berth/v1", "kind": "Job", "name": name, **fields}
         self._module = _context.running_module()
+        self._source_map = SourceMap(_context.call_sites([*fields, "name"]))
         self.warnings: list[str] = []
         """What is probably a mistake in the job's code. Applying the job reports it."""
         if _context.defined_jobs is not None:
@@ -72,6 +75,7 @@ class Job:
         """Adds a task or a group. Returns its name, for use in `after`. `if_` stands for `if`."""
         renamed = {key.removesuffix("_"): value for key, value in fields.items()}
         self._document.setdefault("tasks", []).append({"name": name, **renamed})
+        self._source_map.sites[name] = _context.call_sites(fields)
         return name
 
     def __call__(self, **params: object) -> Any:
@@ -86,7 +90,13 @@ class Job:
     @property
     def text(self) -> str:
         """The spec as JSON, which `berth job apply` also accepts."""
-        return json.dumps(self._spec(), indent=2, ensure_ascii=False, default=_to_json)
+        spec = self._spec()
+        for field in walk(spec):
+            if problem := _explain_unsupported(field.value):
+                origin = self._source_map.locate(field.task, field.keys)
+                raise Invalid(f"{origin}: `{'.'.join(field.keys)}`: {problem}")
+
+        return json.dumps(spec, indent=2, ensure_ascii=False, default=_to_json)
 
     def _spec(self) -> dict[str, Any]:
         return self._document
@@ -114,9 +124,23 @@ def as_text(value: object) -> str:
     return str(value)
 
 
+def _explain_unsupported(value: object) -> str | None:
+    """Returns why a spec cannot contain a value, regardless of the values inside it."""
+    scalars = (str, int, float, type(None))
+    if isinstance(value, Mapping):
+        return None if all(isinstance(key, scalars) for key in value) else "keys must be strings"
+    if isinstance(value, float) and not math.isfinite(value):
+        return f"a spec cannot contain {value}; use a finite number"
+    if isinstance(value, (*scalars, list, tuple, timedelta, date, Path)):
+        return None
+    if isinstance(value, type) and issubclass(value, BaseException):
+        return "only a task function's `retry.on` and `retry.not_on` accept classes, derived from Exception"
+    return f"a spec cannot contain {type(value).__name__}; use strings, numbers, lists and dicts"
+
+
 def _to_json(value: object) -> object:
     if isinstance(value, Mapping):
         return dict(value)
     if isinstance(value, (timedelta, date, Path)):
         return as_text(value)
-    raise Invalid(f"a spec cannot contain {type(value).__name__}; use strings, numbers, lists and dicts")
+    raise Invalid(str(_explain_unsupported(value)))

@@ -157,7 +157,7 @@ def child(number: int) -> None:
 def steps() -> None:
     value = same({"word": "a b", "text": "1\n2\n"})
     script = 'echo "line=$WORD $(wc -l < in)" > "$BERTH_OUTPUT"'
-    shell = berth.step(
+    shell = berth.add_task(
         "shell",
         exec={"command": ["sh", "-c", script]},
         env={"WORD": value["word"]},

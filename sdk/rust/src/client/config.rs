@@ -11,7 +11,7 @@ use crate::error::Error;
 /// Configuration for a [`crate::Client`].
 #[derive(Clone)]
 pub struct Config {
-    /// Server addresses, such as `http://10.0.0.1:7070` or `10.0.0.1:7070`. One is enough, but listing all of
+    /// Server addresses, such as `10.0.0.1:7070`. One is enough, but listing all of
     /// them enables failover. On a server's host, `unix:PATH` connects to its socket, where root and the
     /// server's own user need no token.
     pub endpoints: Vec<String>,

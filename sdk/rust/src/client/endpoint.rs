@@ -37,7 +37,7 @@ impl PartialEq for Endpoint {
 }
 
 impl Endpoint {
-    /// Parses an address such as `http://host:7070`, `host:7070` or `unix:/run/berth/server.sock`. Does not
+    /// Parses an address such as `host:7070`, `http://host:7070` or `unix:/run/berth/server.sock`. Does not
     /// connect.
     pub(crate) fn new(text: &str, config: &Config) -> Result<Endpoint, Error> {
         let invalid = |reason: &str| Error::Endpoint { endpoint: text.to_owned(), reason: reason.to_owned() };
@@ -48,24 +48,27 @@ impl Endpoint {
             return Endpoint::with_address(trimmed.to_owned(), address, config);
         }
         let name = match trimmed.split_once("://") {
-            None => format!("http://{trimmed}"),
-            Some(("http", _)) => trimmed.to_owned(),
+            None => trimmed,
+            Some(("http", rest)) => rest,
             Some(("https", _)) => {
                 return Err(invalid(
                     "remove https:// from the address; TLS is used automatically if the token belongs to a \
             cluster that has TLS enabled",
                 ));
             }
-            Some(_) => return Err(invalid("unsupported scheme; use `http://` or omit the scheme")),
+            Some(_) => return Err(invalid("unsupported scheme; use host:port")),
         };
-        let address = Address::from_shared(name.clone()).map_err(|_| invalid("expected host:port"))?;
+
+        // Tonic requires a scheme. It is never shown, because the dialer decides whether to use TLS.
+        let address =
+            Address::from_shared(format!("http://{name}")).map_err(|_| invalid("expected host:port"))?;
         if address.uri().port_u16().is_none() {
             return Err(invalid("missing port; servers listen on :7070 by default"));
         }
         if address.uri().path() != "/" || address.uri().query().is_some() {
             return Err(invalid("unexpected path or query after the port"));
         }
-        Endpoint::with_address(name, address, config)
+        Endpoint::with_address(name.to_owned(), address, config)
     }
 
     fn with_address(name: String, address: Address, config: &Config) -> Result<Endpoint, Error> {
@@ -91,14 +94,14 @@ impl Endpoint {
         Ok(Endpoint { name, address, bearer, dialer, channel: OnceLock::new() })
     }
 
-    /// Returns the address with its scheme, such as `http://host:7070`.
+    /// Returns the address as users see it: `host:7070` or `unix:PATH`.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
     /// Returns true for a Unix socket.
     pub(crate) fn is_local(&self) -> bool {
-        self.name.starts_with(SOCKET_PREFIX)
+        is_socket(&self.name)
     }
 
     /// Returns true if nobody on the network can read the connection or pose as the server.
@@ -132,10 +135,15 @@ impl Endpoint {
     }
 }
 
+/// Tells a socket's path from the port of a host that is named `unix`.
+fn is_socket(name: &str) -> bool {
+    name.strip_prefix(SOCKET_PREFIX).is_some_and(|path| path.starts_with('/'))
+}
+
 /// Returns true for loopback addresses and Unix sockets.
 fn is_same_host(name: &str, address: &Address) -> bool {
     let host = address.uri().host().unwrap_or_default().trim_matches(['[', ']']);
-    name.starts_with(SOCKET_PREFIX)
+    is_socket(name)
         || host == "localhost"
         || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.to_canonical().is_loopback())
 }
@@ -167,11 +175,17 @@ mod tests {
     }
 
     #[test]
-    fn scheme_is_optional() {
-        assert_eq!(name("127.0.0.1:7070"), Ok("http://127.0.0.1:7070".into()));
-        assert_eq!(name(" http://a.example:1/ "), Ok("http://a.example:1".into()));
-        assert_eq!(name("[::1]:7070"), Ok("http://[::1]:7070".into()));
+    fn scheme_is_optional_and_never_shown() {
+        assert_eq!(name("127.0.0.1:7070"), Ok("127.0.0.1:7070".into()));
+        assert_eq!(name(" http://a.example:1/ "), Ok("a.example:1".into()));
+        assert_eq!(name("[::1]:7070"), Ok("[::1]:7070".into()));
         assert_eq!(name("unix:/run/berth/server.sock"), Ok("unix:/run/berth/server.sock".into()));
+    }
+
+    #[test]
+    fn host_named_unix_is_not_a_socket() {
+        let endpoint = Endpoint::new("http://unix:7070", &Config::new([""; 0])).unwrap();
+        assert!(!endpoint.is_local() && !endpoint.is_private());
     }
 
     #[test]

@@ -49,7 +49,7 @@ impl Client {
             changed: reply.changed,
             run: None,
             index: reply.index,
-            date_notes: Vec::new(),
+            date_notes: reply.date_notes,
             triggers_inactive: false,
         })
     }

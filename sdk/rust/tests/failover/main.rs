@@ -31,7 +31,7 @@ async fn unreachable_cluster_reports_each_server() {
     let error = Client::connect(config).unwrap().members().await.unwrap_err();
     let Error::Unreachable { tried } = &error else { panic!("{error:?}") };
     let reasons: Vec<_> = tried.iter().map(|t| (t.endpoint.clone(), t.reason.as_str())).collect();
-    assert_eq!(reasons, endpoints.map(|endpoint| (format!("http://{endpoint}"), "connection refused")));
+    assert_eq!(reasons, endpoints.map(|endpoint| (endpoint, "connection refused")));
     assert_eq!(error.code(), None);
     assert!(error.is_retryable());
 }

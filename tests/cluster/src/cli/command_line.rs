@@ -26,6 +26,13 @@ fn exit_code_reflects_run_result() {
     with_cluster(3, async |cluster| {
         cluster.add_agent("a", "1")?;
         cluster.wait_for_node("a").await?;
+
+        // A newcomer's first commands.
+        check_output(&cluster.berth(&["--help"])?, 0, &["Everyday commands:"])?;
+        fs::write(cluster.path().join("job.yaml"), cluster.berth(&["job", "example", "command"])?.stdout)?;
+        check_output(&cluster.berth(&["run", "job.yaml"])?, 2, &["berth job run"])?;
+        check_output(&cluster.berth(&["job", "validate", "job.yaml"])?, 0, &["valid"])?;
+
         for (file, code, exit, expected) in [("good.yaml", 0, 0, "succeeded"), ("bad.yaml", 3, 20, "failed")]
         {
             fs::write(cluster.path().join(file), GOOD.replace("CODE", &code.to_string()))?;

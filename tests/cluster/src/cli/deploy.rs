@@ -217,3 +217,27 @@ fn python_project_is_deployed_and_rolled_back_with_its_files() {
         berth(cluster, "dev --run one/flows.py --job third", 0, &["the word is brand new"]).map(drop)
     });
 }
+
+#[test]
+fn deployment_never_discards_pending_events_silently() {
+    with_cluster(1, async |cluster| {
+        write(cluster, "plain.yaml", &spec("load", ""))?;
+        write(cluster, "jobs/load.yaml", &spec("load", "events: { names: [order] }"))?;
+        write(cluster, "jobs/other.yaml", &spec("other", ""))?;
+        berth(cluster, "job apply plain.yaml", 0, &[])?;
+        berth(cluster, "job apply jobs --source shop", 0, &[])?;
+
+        // An empty queue is no obstacle.
+        berth(cluster, "job rollback load 1", 0, &[])?;
+        berth(cluster, "job apply jobs --source shop", 0, &[])?;
+
+        berth(cluster, "job pause load", 0, &[])?;
+        berth(cluster, "event emit order", 0, &[])?;
+        berth(cluster, "job rollback load 1", 3, &["1 pending event"])?;
+
+        fs::remove_file(cluster.path().join("jobs/load.yaml"))?;
+        berth(cluster, "job apply jobs --source shop --prune", 6, &["1 pending event"])?;
+        berth(cluster, "job apply plain.yaml", 0, &["1 pending event"])?;
+        Ok(())
+    });
+}

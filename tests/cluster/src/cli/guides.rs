@@ -29,6 +29,11 @@ fn migration_guide() {
 }
 
 #[test]
+fn transfers_guide() {
+    run_with_dev("guides/transfers.md");
+}
+
+#[test]
 fn nightly_copy_guide() {
     run_with_dev("guides/nightly-copy.md");
 }
@@ -36,6 +41,16 @@ fn nightly_copy_guide() {
 #[test]
 fn fan_out_guide() {
     run_with_dev("guides/fan-out.md");
+}
+
+#[test]
+fn control_flow_guide() {
+    run_with_dev("guides/control-flow.md");
+}
+
+#[test]
+fn deploy_guide() {
+    run_with_dev("guides/deploy.md");
 }
 
 #[test]

@@ -275,7 +275,7 @@ fn restore_repeats_no_work_and_fences_former_servers() {
 #[test]
 fn recovers_full_cluster_from_one_lagging_survivor() {
     with_fixture(async |fixture| {
-        fixture.run_ok("operator transfer-leader 2", &["member 2 is now the leader"])?;
+        fixture.run_ok("operator transfer-leader 2", &["server 2 is now the leader"])?;
         ensure!(fixture.json("operator members")?["members"][1]["role"] == "leader");
         fixture.host = 3;
         fixture.spec("late", 4, WAIT_FOR_RELEASE, |_| ())?;
@@ -288,7 +288,7 @@ fn recovers_full_cluster_from_one_lagging_survivor() {
         fixture.servers.clear();
 
         check_output(&fixture.berth("operator recover --data-dir s3")?, 2, &["shut down?"])?;
-        fixture.run_ok("operator recover --data-dir s3 --yes", &["member 3 as its only server"])?;
+        fixture.run_ok("operator recover --data-dir s3 --yes", &["server 3 as its only server"])?;
         fixture.servers.push(fixture.hosts.server(3, None)?);
         fixture.resume_plan().await?;
         fixture.run_ok("operator resume --yes", &[])?;

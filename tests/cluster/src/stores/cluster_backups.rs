@@ -92,6 +92,7 @@ fn schedule_and_retention_survive_failures() {
         fs::remove_file(&disk)?;
         eventually("the alarm to clear", || Ok(!has_alarm(cluster, "cannot back up to")?)).await?;
         eventually("two backups", || Ok(manifests(&to)?.len() == 2)).await?;
+        eventually("the warning about the disk", || has_alarm(cluster, "server's own disk")).await?;
 
         let leader = cluster.leader().await?;
         cluster.kill_server(leader)?;

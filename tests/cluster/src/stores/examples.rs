@@ -1,4 +1,4 @@
-//! Runs each `berth job example` spec against real stores. `index-table` needs a search server, and runs
+//! Runs each `berth job example` spec that moves data against real stores. `index-table` needs a search server, and runs
 //! with the search example.
 
 use std::fs;

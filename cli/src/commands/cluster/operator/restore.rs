@@ -121,7 +121,7 @@ impl Recover {
         let time = plan.backup.state.time().rfc3339();
         session
             .output
-            .info(&format!("the log of member {} ends at term {term}, index {index} ({time})", plan.member));
+            .info(&format!("the log of server {} ends at term {term}, index {index} ({time})", plan.member));
         self.target.ensure_others_stopped(&plan).await?;
         self.target.execute(session, plan, "start this server as before")
     }
@@ -167,7 +167,7 @@ impl Target {
         let Restored { cluster, epoch } =
             plan.execute(self.epoch, u128::from_be_bytes(IdempotencyKey::random().bytes()))?;
         let text = format!(
-            "cluster {cluster} will start at epoch {epoch}, with member {member} as its only server and \
+            "cluster {cluster} will start at epoch {epoch}, with server {member} as its only server and \
             the state as of {}\n1. {start}\n2. once the agents have reconnected: berth operator \
             resume\n3. for each additional server: berth operator join-token server\n",
             as_of.rfc3339()

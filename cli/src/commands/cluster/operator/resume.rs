@@ -145,6 +145,11 @@ pub(super) fn render(forecast: &PlanResumeReply) -> String {
         );
         section(promotion.skipped.len(), &title, skipped(&promotion.skipped));
     }
+
+    text.push_str(
+        "\nCertificates, node bindings and secrets are also as of this state. Repeat any later \
+         `berth node revoke` or `berth node bind`, and any change to a secret or connection.\n",
+    );
     text
 }
 
@@ -182,8 +187,13 @@ fn jobs(jobs: &[DivergedJob]) -> String {
     for job in jobs {
         let reason = match (job.unknown, job.changed) {
             (true, _) => "the job is not in the backup",
+            (false, true) if job.backfill => {
+                "the job changed after the backup, and a backfill or repair is lost; apply the job, and repeat that after resuming"
+            }
             (false, true) => "the job changed after the backup; its runs would continue with the older spec",
-            (false, false) if job.backfill => "a backfill started after the backup and will not continue",
+            (false, false) if job.backfill => {
+                "a backfill or repair started after the backup; repeat it after resuming, unless it had finished"
+            }
             (false, false) => "the tasks have already finished, or are not in their run's spec",
         };
         table.row([
@@ -194,4 +204,21 @@ fn jobs(jobs: &[DivergedJob]) -> String {
         ]);
     }
     table.render()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_what_the_operator_has_to_repeat() {
+        for changed in [false, true] {
+            let job = DivergedJob { changed, backfill: true, ..DivergedJob::default() };
+            let plan = PlanResumeReply { waiting: true, diverged_jobs: vec![job], ..Default::default() };
+            let text = render(&plan);
+            assert!(text.contains("or repair") && text.contains("berth node revoke"), "{text}");
+        }
+
+        assert!(!render(&PlanResumeReply::default()).contains("revoke"));
+    }
 }

@@ -125,7 +125,7 @@ impl Remove {
         }
         let ids = if self.all { site.standbys.iter().map(|view| view.id).collect() } else { self.ids };
         if let Some(id) = ids.iter().find(|id| site.active.contains(id)) {
-            return Err(conflict(&format!("cannot remove member {id}: it is not a standby"))
+            return Err(conflict(&format!("cannot remove server {id}: it is not a standby"))
                 .help(format!("to remove it anyway, run `berth operator remove {id}`")));
         }
         for id in &ids {

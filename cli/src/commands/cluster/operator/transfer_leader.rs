@@ -34,6 +34,6 @@ impl TransferLeader {
                 .help("berth operator members")
         })?;
         client.transfer_leader(to).await?;
-        session.output.data(|| format!("member {to} is now the leader\n"), || json!({ "leader": to }))
+        session.output.data(|| format!("server {to} is now the leader\n"), || json!({ "leader": to }))
     }
 }

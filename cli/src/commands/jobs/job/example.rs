@@ -10,7 +10,10 @@ use crate::output::table::Table;
 use crate::session::Session;
 
 /// Example names and specs. The first line of each spec is a comment that describes it.
-const EXAMPLES: [(&str, &str); 10] = [
+const EXAMPLES: [(&str, &str); 13] = [
+    ("command", include_str!("../../../../../examples/jobs/command.yaml")),
+    ("container", include_str!("../../../../../examples/jobs/container.yaml")),
+    ("python", include_str!("../../../../../examples/jobs/python.yaml")),
     ("copy-directory", include_str!("../../../../../examples/jobs/copy-directory.yaml")),
     ("sync-stores", include_str!("../../../../../examples/jobs/sync-stores.yaml")),
     ("backup", include_str!("../../../../../examples/jobs/backup.yaml")),
@@ -55,6 +58,14 @@ impl Example {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn first_examples_are_a_command_a_scheduled_container_and_python() {
+        let [(_, command), (_, container), (_, python), ..] = EXAMPLES;
+        assert!(command.contains(" exec:"), "{command}");
+        assert!(container.contains(" container:") && container.contains("\nschedule:"), "{container}");
+        assert!(python.contains(" python:"), "{python}");
+    }
 
     #[test]
     fn examples_parse_without_warnings() {

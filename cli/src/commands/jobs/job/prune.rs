@@ -68,6 +68,9 @@ pub(super) async fn find(
         let job = client.job(&tenant, &name, 0).await?;
         let spec = registered_spec(&job)?.ok_or(Error::Malformed { what: "the spec" })?;
         let dependent = current.iter().find(|other| specs::is_needed_by(&spec, &other.parsed.job));
+        let has_queue = spec.events.is_some() && !job.is_template && !job.triggers_inactive;
+        let pending_events = if has_queue { client.events(&tenant, &name).await?.waiting } else { 0 };
+
         let obstacle = if file.exists() && !current.iter().any(|other| Path::new(&other.file) == file) {
             Some(format!(
                 "`{}` exists but was skipped; fix or remove it, or run `berth job delete {tenant}/{name}`",
@@ -84,6 +87,11 @@ pub(super) async fn find(
         } else if job.active_runs > 0 {
             let runs = pluralize(job.active_runs, "active run");
             Some(format!("it has {runs}; apply again later, or after `berth job stop {tenant}/{name}`"))
+        } else if pending_events > 0 {
+            let events = pluralize(pending_events, "pending event");
+            Some(format!(
+                "it has {events}; let them run first, or discard them with `berth job delete {tenant}/{name}`"
+            ))
         } else {
             None
         };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::{Client, Error, Submit, Submitted, Validation};
 use berth_proto::convert::job_spec;
-use berth_spec::{Diagnostic, Parsed};
+use berth_spec::Parsed;
 use berth_types::job_spec::{CALLED_BY_PATH, JobSpec, JobTriggers, UpstreamJobs};
 use serde_json::Value;
 
@@ -39,7 +39,7 @@ impl Spec {
         if !report.diagnostics.is_empty() {
             session.output.info(&report.render(color()));
         }
-        warnings.extend(report.diagnostics.iter().map(Diagnostic::to_json));
+        warnings.extend(report.diagnostics_to_json());
         warnings
     }
 

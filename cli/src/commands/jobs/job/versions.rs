@@ -73,6 +73,10 @@ pub(super) async fn diff(session: &Session, Diff { job, from, to }: Diff) -> Res
 pub(super) async fn rollback(session: &Session, Rollback { job, target }: Rollback) -> Result<Exit, Failure> {
     let (tenant, name) = job.parts();
     let submitted = session.client()?.rollback_job(tenant, name, target).await.map_err(to_failure)?;
+    for note in &submitted.date_notes {
+        session.output.warn(&berth_spec::escape(note));
+    }
+
     let version = submitted.version;
     let changed = submitted.changed;
     let outcome = if changed { format!("restored version {target} as") } else { "unchanged,".to_owned() };

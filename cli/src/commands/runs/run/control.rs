@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use berth_client::api::RunView;
+use berth_client::api::{RetryRunReply, RunView};
 use berth_client::{Client, IdempotencyKey, RunFilter};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
@@ -92,7 +92,7 @@ async fn cancel(
 pub(crate) struct Mark {
     #[command(flatten)]
     run: RunArg,
-    /// Task name, or one item of an array, such as `check[de]`
+    /// Task name, or one index of an array, such as `check[de]`
     task: String,
     /// Result to record for the task
     result: MarkResult,
@@ -133,7 +133,7 @@ impl Mark {
 pub(crate) struct Retry {
     #[command(flatten)]
     runs: RunArgs,
-    /// Also rerun this task and its downstream tasks, even if they succeeded (repeatable); with an item, such
+    /// Also rerun this task and its downstream tasks, even if they succeeded (repeatable); with an index, such
     /// as `check[de]`, other failed tasks are not retried
     #[arg(long, value_name = "TASK")]
     from: Vec<String>,
@@ -155,7 +155,7 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    async fn retry(&self, client: &Client, run: &str) -> Result<String, Failure> {
+    async fn retry(&self, client: &Client, run: &str) -> Result<RetryRunReply, Failure> {
         let mut from = Vec::new();
         for task in &self.from {
             from.push(with_index(client, run, task).await?);
@@ -166,25 +166,31 @@ impl Retry {
 
     pub(crate) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         let runs = self.runs.find(client).await?;
-        let mut ids = Vec::new();
+        let mut replies = Vec::new();
         let mut failures = Vec::new();
         super::check_key(&runs, self.key)?;
         for run in &runs {
             match Box::pin(self.retry(client, &run.id)).await {
-                Ok(id) => ids.push(id),
+                Ok(reply) => replies.push(reply),
                 Err(failure) => failures.push(failure),
             }
         }
         let mut documents = Vec::new();
-        for id in &ids {
+        let ids: Vec<String> = replies.iter().map(|reply| reply.run.clone()).collect();
+        for RetryRunReply { run: id, warnings, .. } in &replies {
             let next = if self.wait {
                 String::new()
             } else {
                 format!("; to wait for it: berth run wait {}", labels::short_id(id))
             };
             session.output.info(&format!("retrying run {id}{next}"));
+            for warning in warnings {
+                session.output.warn(warning);
+            }
+
             let wait_reason = report_waiting(session, client, id).await;
-            documents.push(json!({ "run": id, "wait": wait_reason.as_ref().map(crate::json::render) }));
+            let wait_reason = wait_reason.as_ref().map(crate::json::render);
+            documents.push(json!({ "run": id, "wait": wait_reason, "warnings": warnings }));
         }
         if !failures.is_empty() {
             let message = format!("cannot retry {} of {} runs", failures.len(), runs.len());

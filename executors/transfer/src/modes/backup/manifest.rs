@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 use super::pieces::{Digest, PIECE_SIZE, Piece};
 use crate::error::{Error, Kind};
-use crate::store::{Entry, EntryKind, Owner, Properties};
+use crate::store::{Entry, EntryKind, Owner, PrivateRoot, Properties};
 
 const HEADER: &[u8] = b"{\"type\":\"header\",\"format\":\"berth-backup\",\"version\":1}\n";
 /// Maximum length of the trailer in bytes.
@@ -42,6 +42,12 @@ pub struct Trailer {
     pub(super) run: String,
     /// A hash of the source location. The versions of files are comparable only within one source.
     pub(super) source: String,
+    /// A hash of the host's name, if the source is on its own disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) host: Option<String>,
+    /// The source directory itself, if it is closed to other users.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) root: Option<PrivateRoot>,
     /// Number of files and symlinks.
     pub files: u64,
     pub bytes: u64,

@@ -17,7 +17,7 @@ use crate::error::{Error, Kind};
 use crate::spec::filter::Filter;
 use crate::spec::options::Options;
 use crate::spec::{Overlay, TransferSpec, location};
-use crate::store::{Entries, Entry, EntryKind, Prune, Source, sort};
+use crate::store::{Entries, Entry, EntryKind, PrivateRoot, Prune, Source, sort};
 use crate::task::progress;
 
 /// An open generation. The version of each file that it lists consists of the digests of the file's pieces,
@@ -153,6 +153,10 @@ impl Source for Snapshot {
         // before the restore, which may be damaged or from another generation.
         let changed = Some(self.opened);
         Box::new(self.manifest.records().map(move |record| Ok(Entry { changed, ..entry_of(record?) })))
+    }
+
+    fn private_root(&self) -> Option<PrivateRoot> {
+        self.manifest.trailer.root
     }
 
     fn read(&self, file: &Entry, mut offset: u64, mut buffer: &mut [u8]) -> Result<Option<()>, Error> {

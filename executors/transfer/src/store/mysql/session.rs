@@ -10,9 +10,10 @@ use mysql::{Column, Conn, QueryResult, Value};
 use super::{SCHEME, connect, convert_error, quoted};
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
-use crate::sql::{self, Executed, RECEIPTS_TABLE, Receipt, Statement};
+use crate::sql::{self, Executed, RECEIPTS_TABLE, Receipt, Rollback, Statement};
 
 const NO_SUCH_TABLE: u16 = 1146;
+const INCOMPLETE_ROLLBACK: u16 = 1196;
 const NOT_IN_XA_TRANSACTION: u16 = 1399;
 const TRANSACTION_IN_PROGRESS: u16 = 1568;
 /// The server or the transaction is read-only.
@@ -60,6 +61,12 @@ impl Session {
     /// Formats an XA statement for this session's transaction.
     fn xa(&self, verb: &str) -> String {
         format!("XA {verb} 'berth-{}'", self.conn.connection_id())
+    }
+
+    /// Returns `true` if the server warns that a rollback has left changes behind.
+    fn has_rollback_warning(&mut self) -> bool {
+        let codes = self.conn.query_map("SHOW WARNINGS", |(_, code, _): (Value, u16, Value)| code);
+        codes.is_ok_and(|codes| codes.contains(&INCOMPLETE_ROLLBACK))
     }
 
     fn insert_receipt(&mut self, key: &str) -> Result<Receipt, mysql::Error> {
@@ -126,6 +133,18 @@ impl sql::Session for Session {
     fn commit(&mut self) -> Result<(), Error> {
         self.query(&self.xa("END"))?;
         self.query(&(self.xa("COMMIT") + " ONE PHASE"))
+    }
+
+    fn abandon(&mut self) -> Rollback {
+        // After a deadlock, the server has already rolled back.
+        if self.has_rollback_warning() {
+            return Rollback::Partial;
+        }
+
+        // If these fail, closing the connection rolls back.
+        let _ = self.query(&self.xa("END"));
+        let _ = self.query(&self.xa("ROLLBACK"));
+        if self.has_rollback_warning() { Rollback::Partial } else { Rollback::Complete }
     }
 
     /// Provokes an error, because only MariaDB has a variable for this.

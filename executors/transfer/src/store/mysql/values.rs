@@ -9,6 +9,8 @@ use crate::table::sql::NULL_REMEDY;
 
 /// What [`select_expression`] yields for a `timestamp` whose instant is unknown.
 const AMBIGUOUS: &str = "ambiguous";
+/// The amounts by which clocks go back.
+const CLOCK_CHANGES_S: [i32; 3] = [1800, 3600, 7200];
 
 /// How a session sees `timestamp` columns.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,15 +59,31 @@ fn is_convertible(column: &Column) -> bool {
 
 /// Returns an expression for a `timestamp` column in UTC. Unlike `convert_tz`, it does not go through local time,
 /// which is ambiguous when the clocks go back.
-pub(super) fn in_utc(name: &str) -> String {
+fn in_utc(name: &str) -> String {
     format!("(TIMESTAMP '1970-01-01 00:00:00' + INTERVAL unix_timestamp({name}) * 1000000 MICROSECOND)")
 }
 
-/// Returns the condition that the local time of a `timestamp` occurs twice, because the clocks go back by 30, 60 or 120 minutes.
+/// Returns an expression for the latest time in UTC that a `timestamp` can stand for. A lower bound on it
+/// passes over no row that may be new.
+pub(super) fn latest_instant(name: &str, timestamps: Timestamps) -> String {
+    let instant = in_utc(name);
+    if timestamps != Timestamps::LocalTimes {
+        return instant;
+    }
+
+    let cases = CLOCK_CHANGES_S.map(|seconds| format!("WHEN {} THEN {seconds}", local_time(name, seconds)));
+    format!("({instant} + INTERVAL (CASE {} {} ELSE 0 END) SECOND)", local_time(name, 0), cases.join(" "))
+}
+
+/// Returns the condition that the local time of a `timestamp` occurs twice, because the clocks go back.
 fn is_repeated(name: &str) -> String {
-    let local_time = |seconds: i32| format!("from_unixtime(unix_timestamp({name}) + {seconds})");
-    let others = [-7200, -3600, -1800, 1800, 3600, 7200].map(local_time);
-    format!("{} IN ({})", local_time(0), others.join(", "))
+    let others = CLOCK_CHANGES_S.map(|seconds| [local_time(name, -seconds), local_time(name, seconds)]);
+    format!("{} IN ({})", local_time(name, 0), others.concat().join(", "))
+}
+
+/// Returns an expression for the local time some seconds after a `timestamp`.
+fn local_time(name: &str, seconds: i32) -> String {
+    format!("from_unixtime(unix_timestamp({name}) + {seconds})")
 }
 
 /// Converts a value returned by the database to the text used in the common row format.

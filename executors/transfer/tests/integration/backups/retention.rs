@@ -99,6 +99,25 @@ fn generations_of_another_source_never_expire() -> Result<()> {
 }
 
 #[test]
+fn same_path_on_another_node_causes_a_warning() -> Result<()> {
+    let workspace = source("echo 1 > a")?;
+    workspace.write("run/a", "1")?;
+
+    for (from, is_bound) in [("$DIR/s/", true), ("$DIR/run/", false), ("s/", false), ("pipe:cat s/a", false)]
+    {
+        workspace.sh("rm -rf bk")?;
+        for (node, warns) in [("n1", false), ("n2", is_bound), ("n2", false)] {
+            let mut command = workspace.command(&format!("from {from}\nto bk/\ngenerations 3"))?;
+            command.env("BERTH_NODE", node).env("BERTH_RUN_DIR", workspace.path("run"));
+
+            let run = Run::of(&mut command)?.expect(0, "")?;
+            ensure!(run.stderr.contains("on another host") == warns, "{from} on {node}: {run:?}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn simultaneous_backups_do_not_collide() -> Result<()> {
     let workspace = source("for n in $(seq 50); do echo $n > $n; done")?;
     Paused::start(&workspace, "bk", &[BACKUP; 3])?.finish(0)?;

@@ -115,3 +115,31 @@ fn backup_inside_its_source_must_be_excluded() -> Result<()> {
     workspace.run("from s/\nto s/bk/\ngenerations 1")?.expect(64, "inside the source")?;
     workspace.run("from s/\nto s/bk/\ngenerations 1\nexclude /bk/")?.expect(0, "1 file").map(drop)
 }
+
+#[test]
+fn new_destination_is_as_private_as_the_source_directory() -> Result<()> {
+    let workspace = source("echo 1 > a; mkdir ../usual")?;
+    let usual = workspace.sh("stat -c %a usual")?;
+
+    for (mode, expected) in [("700", "700\n"), ("755", usual.as_str())] {
+        workspace.sh(&format!("rm -rf out new; chmod {mode} s"))?;
+        for spec in [BACKUP, RESTORE, "from s/\nto new/copy/", "from s/\nto usual/"] {
+            workspace.run(spec)?.expect(0, "")?.expect_output("warnings", "")?;
+        }
+
+        ensure!(workspace.sh("stat -c %a out new/copy")? == expected.repeat(2), "{mode}");
+        ensure!(workspace.sh("stat -c %a new usual")? == usual.repeat(2), "{mode}");
+    }
+    Ok(())
+}
+
+#[test]
+fn lost_attributes_of_a_directory_are_reported() -> Result<()> {
+    let workspace = source("mkdir plain tagged; echo 1 | tee plain/a tagged/a")?;
+    rustix::fs::setxattr(workspace.path("s/tagged"), "user.team", b"a", rustix::fs::XattrFlags::empty())?;
+
+    for spec in [BACKUP, "from s/\nto copy/"] {
+        workspace.run(spec)?.expect(0, "altered tagged/")?.expect_output("altered", 1)?;
+    }
+    Ok(())
+}

@@ -70,6 +70,9 @@ fn runs_statements_once_and_atomically() -> Result<()> {
         database.query("CREATE TABLE orders (id int UNIQUE, note text, day date, price decimal(20, 2))")?;
         binds_values_and_returns_outputs(&database)?;
         rolls_back_on_error(&database)?;
+        if !database.is_postgres() {
+            reports_changes_that_outlive_the_rollback(&database)?;
+        }
         cancels_the_statement_when_stopped(&database)?;
         applies_once_despite_kills(&database)?;
         applies_again_when_rerun(&database)?;
@@ -108,6 +111,19 @@ fn rolls_back_on_error(database: &Database<'_>) -> Result<()> {
     Run::of(&mut database.task("failed", false, &[insert, maintenance, duplicate])?)?
         .expect(79, "statement 3")?;
     ensure!(database.count("failed")? == "1");
+    Ok(())
+}
+
+fn reports_changes_that_outlive_the_rollback(database: &Database<'_>) -> Result<()> {
+    let statements = ["INSERT INTO visits VALUES (1)", "SIGNAL SQLSTATE '40001' SET MESSAGE_TEXT = 'busy'"];
+    for (engine, code, text, rows) in
+        [("InnoDB", 69, "busy", "0"), ("MyISAM", 79, "were not rolled back", "1")]
+    {
+        database
+            .query(&format!("DROP TABLE IF EXISTS visits; CREATE TABLE visits (id int) ENGINE = {engine}"))?;
+        database.run(engine, &statements)?.expect(code, text)?;
+        ensure!(database.query("SELECT count(*) FROM visits")? == rows);
+    }
     Ok(())
 }
 

@@ -17,6 +17,7 @@ pub(super) const CASES: &[Case] = &[
     // These change the servers, so they come last.
     settings::local_time_zone_is_kept,
     settings::local_clock_bounds_the_watermark,
+    settings::repeated_hour_hides_no_update,
     settings::server_limits_do_not_cut_results,
 ];
 

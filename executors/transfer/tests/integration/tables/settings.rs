@@ -99,6 +99,31 @@ pub(super) fn local_clock_bounds_the_watermark(servers: &Servers) -> Result<()> 
     Ok(())
 }
 
+pub(super) fn repeated_hour_hides_no_update(servers: &Servers) -> Result<()> {
+    leave_utc(servers)?;
+    servers.sql(
+        "shop",
+        "CREATE TABLE fall (id int PRIMARY KEY, at timestamp NULL); CREATE VIEW fall_view AS SELECT * FROM fall; \
+         INSERT INTO fall VALUES (1, '2025-10-01'), (2, '2025-11-02 07:05')",
+    )?;
+    servers.sql("b", "CREATE TABLE fall (id int PRIMARY KEY, at timestamptz)")?;
+    let load = |code: i32, text: &str| {
+        servers.copy("mysql://shop/fall_view -> pg://b/fall", "rows merge; newer_by at", code, text).map(drop)
+    };
+    load(0, "complete: 2 rows")?;
+
+    // The lookback starts at 06:55 UTC, which is after both occurrences of 01:30, but between those of 01:57.
+    servers.sql("shop", "UPDATE fall SET at = '2025-11-02 06:30' WHERE id = 1")?;
+    load(0, "complete: 1 rows")?;
+
+    servers.sql("shop", "UPDATE fall SET at = '2025-11-02 06:57' WHERE id = 1")?;
+    if servers.is_mysql() {
+        return load(79, "occurs twice");
+    }
+    load(0, "complete: 2 rows")?;
+    servers.expect("b", "SELECT at FROM fall WHERE id = 1", "2025-11-02 06:57:00+00")
+}
+
 pub(super) fn server_limits_do_not_cut_results(servers: &Servers) -> Result<()> {
     servers.sql(
         "shop",

@@ -120,7 +120,7 @@ fn rejects_invalid_control_flow() {
         ("count: 2, tasks: [{ name: c, gang: true, F }]", "one by one"),
         ("count: 2, tasks: [{ name: c, preconditions: /in, F }]", "separate `wait` task"),
         ("count: 2, tasks: [{ name: c, allow_failure: 1, F }]", "set it on that group"),
-        ("count: 2, tasks: [{ name: c, count: 2, F }]", "items of its own"),
+        ("count: 2, tasks: [{ name: c, count: 2, F }]", "indexes of its own"),
         ("max_parallel: 2, tasks: [{ name: c, F }]", "add `count`"),
         ("timeout: 1m, tasks: [{ name: c, F }]", "a group cannot have `timeout`"),
         ("tasks: [{ name: c, F }, { name: c, F }]", "duplicate task name `b.c`"),

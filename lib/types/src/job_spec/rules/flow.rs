@@ -49,7 +49,7 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     ensure(
         "gang",
         !splits_gang,
-        "cannot be used in a mapped group, with `fail_fast` or with an `if` that reads the item, because the tasks then start one by one",
+        "cannot be used in a mapped group, with `fail_fast` or with an `if` that reads the index or its value, because the indexes then start one by one",
     )?;
     let limit = match *allow_failure {
         None | Some(AllowFailure::Always) => None,

@@ -118,7 +118,7 @@ impl Graph<'_> {
             std::iter::successors(task.flow.group, |group| self.tasks[usize::from(group.entry)].flow.group);
         let mapped =
             groups.filter(|group| self.tasks[usize::from(group.entry)].count != Count::Single).last();
-        let Some(group) = mapped else { return ensure("after", false, "has items outside a group") };
+        let Some(group) = mapped else { return ensure("after", false, "has indexes outside a group") };
         let exit = &self.tasks[usize::from(group.exit)];
         if exit.name == task.name {
             let fits = exit.placement.max_parallel.is_none_or(|limit| limit <= GROUP_PARALLEL_MAX);
@@ -128,7 +128,7 @@ impl Graph<'_> {
                 format_args!("must be at most {GROUP_PARALLEL_MAX} in a group"),
             );
         }
-        let remedy = format_args!("counts the items of group `{}`; set it on that group", exit.name);
+        let remedy = format_args!("counts the indexes of group `{}`; set it on that group", exit.name);
         ensure("allow_failure", task.flow.allow_failure.is_none_or(|it| it == AllowFailure::Always), remedy)?;
         ensure("fail_fast", !task.flow.fail_fast, remedy)?;
         ensure("max_parallel", !task.is_exit() || task.placement.max_parallel.is_none(), remedy)?;
@@ -148,7 +148,7 @@ impl Graph<'_> {
                 "after",
                 false,
                 format_args!(
-                    "waits for all items of a task in group `{}`, which its `max_parallel` keeps from starting; wait for the whole group, or remove the limit",
+                    "waits for all indexes of a task in group `{}`, which its `max_parallel` keeps from starting; wait for the whole group, or remove the limit",
                     self.tasks[usize::from(group.exit)].name
                 ),
             )

@@ -96,7 +96,7 @@ fn check_markable(
         None if is_mixed && request.succeeded => Err(reject(
             run,
             &format!(
-                "`{name}` has items that never started, which would count as done; mark the failed ones, as in `{name}[0]`"
+                "`{name}` has indexes that never started, which would count as done; mark the failed ones, as in `{name}[0]`"
             ),
         )),
         Some(approval) => Err(reject(

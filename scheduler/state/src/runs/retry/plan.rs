@@ -9,9 +9,12 @@ use berth_types::id::SpecHandle;
 use berth_types::job_spec::{
     AllowFailure, Count, JobSpec, Predicate, ProgramSpec, TaskRole, TaskSpec, TriggerDecision,
 };
-use berth_types::model::{BlockedOn, FileLocation, NodeState, Run, RunState, Step, StepState, TaskState};
+use berth_types::model::{
+    BlockedOn, FileLocation, KeptResult, NodeState, Run, RunState, Step, StepState, TaskState,
+};
 use berth_types::reason::EndReason;
 
+use super::kept::still_kept;
 use super::setup;
 use super::versions::Versions;
 use crate::runs::groups::{exits_of, limiting_exit, own_group};
@@ -63,6 +66,8 @@ pub(super) struct Plan {
     pub(super) downstream: bool,
     /// True if no earlier results are reused.
     pub(super) from_start: bool,
+    /// The reused results that may be out of date.
+    pub(super) kept: BTreeSet<KeptResult>,
 }
 
 impl Plan {
@@ -150,7 +155,8 @@ impl Plan {
             dir_action(state, run, &actions)?
         };
         let (spec, version) = versions.target();
-        Ok(Plan { actions, setup, directory, spec, version, downstream: false, from_start: false })
+        let kept = still_kept(state, run, &actions);
+        Ok(Plan { actions, kept, setup, directory, spec, version, downstream: false, from_start: false })
     }
 
     /// Returns the number of steps that have yet to report to the step at `position`.
@@ -214,7 +220,7 @@ pub(super) fn find_task(state: &State, run: &Run, text: &str) -> Result<(u16, Op
     if index.is_some() && (step.mark.is_some() || task.flow.setup || task.service.is_some()) {
         return Err(reject(
             run,
-            &format!("the items of `{name}` have no results of their own; name the whole task"),
+            &format!("the indexes of `{name}` have no results of their own; name the whole task"),
         ));
     }
     Ok((position, index))
@@ -393,8 +399,8 @@ impl<'a> ItemScan<'a> {
         if *self.examined <= EXAMINED_ITEMS_MAX {
             return Ok(());
         }
-        let remedy = "name single items, or use `berth run retry` once the run has finished";
-        Err(reject(self.run, &format!("this involves too many items; {remedy}")))
+        let remedy = "name single indexes, or use `berth run retry` once the run has finished";
+        Err(reject(self.run, &format!("this involves too many indexes; {remedy}")))
     }
 
     /// Returns those `indexes` whose tasks have ended, and for whose number of attempts and end reason `is_wanted` holds.
@@ -428,7 +434,7 @@ impl<'a> ItemScan<'a> {
         if step.finished() + step.live + step.backoff > step.opened {
             return Err(reject(
                 self.run,
-                &format!("`{name}` was stopped early; retry the run without naming items"),
+                &format!("`{name}` was stopped early; retry the run without naming indexes"),
             ));
         }
         let mut ended = BTreeSet::new();

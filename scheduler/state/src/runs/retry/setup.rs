@@ -63,7 +63,7 @@ pub(super) fn plan(
             && setup.binary_search(&source).is_ok()
         {
             return Err(Rejection::Invalid(format!(
-                "cannot retry run {}: the items of `{name}` come from a setup task and may change; to rerun all of them, add `--from {name}`",
+                "cannot retry run {}: the indexes of `{name}` come from a setup task and may change; to rerun all of them, add `--from {name}`",
                 run.id,
                 name = tasks[usize::from(*kept)].name
             )));

@@ -5,11 +5,16 @@ use berth_types::command::reply::Rejection;
 use berth_types::id::SpecHandle;
 use berth_types::job_spec;
 use berth_types::job_spec::template::{Template, Variable};
-use berth_types::job_spec::{Control, Count, JobSpec, TaskSpec};
+use berth_types::job_spec::{Control, Count, JobSpec, ProgramSpec, PythonEntry, TaskSpec};
 use berth_types::model::{Run, RunState, Step};
 
-use super::plan::{StepAction, has_results, reject, roots};
+use super::kept::keeps_result;
+use super::plan::{StepAction, reject, roots};
 use crate::State;
+
+/// The script through which the Python SDK calls a function. Its arguments only show people where the function is.
+/// What it calls, and a digest of that code, are in the task's files.
+const FUNCTION_ENTRY_POINT: &str = ".berth/run.py";
 
 pub(super) struct Versions<'a> {
     state: &'a State,
@@ -90,7 +95,7 @@ impl<'a> Versions<'a> {
     fn has_new_work(&self, position: u16) -> bool {
         self.definitions(position).is_some_and(|(old, new)| {
             let mut params = new.templates().flat_map(Template::variables).filter_map(Variable::param);
-            old.program != new.program
+            !is_same_program(&old.program, &new.program)
                 || old.env != new.env
                 || old.files != new.files
                 || old.container.entrypoint != new.container.entrypoint
@@ -105,14 +110,7 @@ impl<'a> Versions<'a> {
     /// could duplicate its effects.
     pub(super) fn check_kept_results(&self, actions: &[StepAction]) -> Result<(), Rejection> {
         let is_stale = |(step, action): (&Step, &StepAction)| {
-            let keeps_result = match action {
-                StepAction::Keep => {
-                    has_results(self.state, step) && (step.mark.is_none() || step.succeeded > 0)
-                }
-                StepAction::Reopen | StepAction::Items(_) => step.succeeded + step.skipped > 0,
-                StepAction::Reset => false,
-            };
-            keeps_result && self.state.task_spec(step).service.is_none() && self.has_new_work(step.position)
+            keeps_result(self.state, step, action) && self.has_new_work(step.position)
         };
         let stale: Vec<bool> =
             self.run.step_handles().map(|step| self.state.step(step)).zip(actions).map(is_stale).collect();
@@ -127,6 +125,34 @@ impl<'a> Versions<'a> {
             ),
         ))
     }
+}
+
+/// Compares what two programs do. A fix often adds a package for the whole job, so packages only cause a warning.
+fn is_same_program(old: &ProgramSpec, new: &ProgramSpec) -> bool {
+    match (old, new) {
+        (
+            ProgramSpec::Python { python: old, args: old_args },
+            ProgramSpec::Python { python: new, args: new_args },
+        ) => {
+            let is_function = matches!(&new.entry, PythonEntry::Script(path) if path == FUNCTION_ENTRY_POINT);
+            old.entry == new.entry && (is_function || old_args == new_args)
+        }
+        (ProgramSpec::Exec { command: old }, ProgramSpec::Exec { command: new }) => {
+            without_location(old) == without_location(new)
+        }
+        (
+            ProgramSpec::Container { image: old_image, command: old },
+            ProgramSpec::Container { image: new_image, command: new },
+        ) => old_image == new_image && without_location(old) == without_location(new),
+        _ => old == new,
+    }
+}
+
+/// Returns a command without the arguments of [`FUNCTION_ENTRY_POINT`].
+fn without_location(command: &[Template]) -> &[Template] {
+    let is_entry_point =
+        |word: &Template| word.to_literal().is_some_and(|path| path.ends_with(FUNCTION_ENTRY_POINT));
+    command.iter().position(is_entry_point).map_or(command, |at| &command[..=at])
 }
 
 /// Describes the first difference in task names, order or dependencies between two specs, if there is one.

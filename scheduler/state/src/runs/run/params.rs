@@ -87,7 +87,7 @@ pub(super) fn size_from_param(state: &State, step: &Step, name: &str) -> Result<
     let size = param.and_then(|param| param.array_size(run.params.as_deref())).map_err(start_failed)?;
     if size > limit {
         return Err(start_failed(format!(
-            "`{name}` asks for {size} tasks, but an array is limited to {limit}"
+            "`{name}` asks for {size} indexes, but an array is limited to {limit}"
         )));
     }
     Ok(size)

@@ -150,7 +150,7 @@ fn size_of(cx: &Change<'_>, step: &Step) -> Result<u32, EndReason> {
                 Ok(size) if size <= limit => Ok(size),
                 // Fail instead of truncating: a partial array would look like a complete one.
                 _ => Err(EndReason::StartFailed(
-                    format!("`{key}` has {values} values, but an array is limited to {limit} tasks").into(),
+                    format!("`{key}` has {values} values, but an array is limited to {limit} indexes").into(),
                 )),
             }
         }

@@ -343,7 +343,7 @@ fn use_reservation(cx: &mut Change<'_>, step: StepHandle, node: NodeHandle) {
 pub(in crate::runs) fn check_step_size(cx: &Change<'_>, step: &Step, size: u32) -> Result<u32, EndReason> {
     if size > GANG_MAX && cx.state.task_spec(step).placement.gang {
         Err(EndReason::StartFailed(
-            format!("the step has {size} tasks, but a gang is limited to {GANG_MAX}").into(),
+            format!("the task has {size} indexes, but a gang is limited to {GANG_MAX}").into(),
         ))
     } else if let Some(control) = cx
         .state
@@ -353,7 +353,7 @@ pub(in crate::runs) fn check_step_size(cx: &Change<'_>, step: &Step, size: u32) 
     {
         let kind = control.as_str();
         Err(EndReason::StartFailed(
-            format!("the step has {size} tasks, but `{kind}` is limited to {CONTROL_ARRAY_MAX}").into(),
+            format!("the task has {size} indexes, but `{kind}` is limited to {CONTROL_ARRAY_MAX}").into(),
         ))
     } else {
         Ok(size)

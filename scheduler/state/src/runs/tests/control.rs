@@ -308,6 +308,28 @@ fn child_inherits_the_date_and_root_cause_of_a_backfill() {
 }
 
 #[test]
+fn retry_names_a_kept_result_once_a_job_below_it_has_changed() {
+    let middle = test_job("middle", vec![call("inner", "child")]);
+    let mut fixture = Fixture::new(parent(call("a", "middle")), [child(), middle]);
+    fixture.sleep(MINUTE);
+    fixture.end_child(0, OK, "");
+    fixture.sleep(MINUTE);
+
+    let Fixture { mut cluster, run } = fixture;
+    let id = cluster.state.run(run).id;
+    for (task, is_named) in [("work", false), ("edited", true)] {
+        let attempt = cluster.place(cluster.task(run, 1, 0), NODE).unwrap();
+        cluster.end(attempt, BAD);
+        cluster.execute(submit(test_job("child", vec![test_task(task, &[])]), None));
+
+        let retry = RetryRun { run: id, from: Vec::new(), current: true, downstream: false, repair: None };
+        cluster.execute(Command::RetryRun(retry));
+        let warnings = cluster.state.retry_warnings(cluster.state.run(run)).concat();
+        assert_eq!(warnings.contains("`a`, although a child job has changed"), is_named, "{warnings}");
+    }
+}
+
+#[test]
 fn retry_starts_a_new_child_unless_a_user_has_retried_the_old_one() {
     let task = TaskSpec { retry: Retry { max_attempts: 2, ..Retry::default() }, ..call("a", "child") };
     let mut fixture = Fixture::new(parent(task), [child()]);

@@ -66,6 +66,25 @@ export function relativesOf(items, name) {
   return new Set(found.flatMap((task) => [task, ...items.get(task).groups]));
 }
 
+/**
+ * Returns a task and its direct neighbors, outside their groups and with only the edges of that task.
+ * @param {Map<string, Item>} items
+ * @param {string} name
+ */
+export function neighborhoodOf(items, name) {
+  /** @type {Map<string, Item>} */
+  const found = new Map();
+  const add = (item, after) => found.set(item.name, { ...item, label: item.name, groups: [], after });
+
+  const task = items.get(name);
+  for (const upstream of task.after) add(items.get(upstream), []);
+  add(task, task.after);
+  for (const item of items.values()) {
+    if (!item.members.length && item.after.includes(name)) add(item, [name]);
+  }
+  return found;
+}
+
 /** Returns the dependencies between the members of one group. */
 function edgesBetween(members, items) {
   const owners = new Map(members.flatMap((member) => member.tasks.map((task) => [task, member.name])));

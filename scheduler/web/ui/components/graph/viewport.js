@@ -8,8 +8,13 @@ const ZOOM_STEP = 1.4;
 const ZOOM_MAX = 2;
 /** Below this scale, text is illegible, so boxes show only their color. */
 const ZOOM_LEGIBLE = 0.35;
+/** A drawing that fits only below this scale is hard to read, so it opens on its target at `ZOOM_TARGET`. */
+const ZOOM_FITTED_MIN = 0.55;
+const ZOOM_TARGET = 0.8;
 
-/** Fits the drawing until the user zooms. Whenever `target` changes to a box, moves to that box. */
+const middleOf = ({ x, y, width, height }) => ({ x: x + width / 2, y: y + height / 2 });
+
+/** Shows the whole drawing if it is readable or there is no `target`. Otherwise, moves to that box. */
 export function Viewport({ width, height, target, footer, children }) {
   const element = useRef(null);
   const [room, setRoom] = useState({ width, height });
@@ -22,19 +27,26 @@ export function Viewport({ width, height, target, footer, children }) {
 
   useLayoutEffect(() => {
     const measure = () =>
-      setRoom({ width: element.current.offsetWidth, height: Math.max(HEIGHT_MIN, innerHeight * 0.6) });
+      setRoom({ width: element.current.offsetWidth, height: Math.max(HEIGHT_MIN, innerHeight * 0.5) });
     // The observed element keeps its height when the frame changes, so this cannot loop.
     const observer = new ResizeObserver(() => requestAnimationFrame(() => element.current && measure()));
     observer.observe(element.current.nextElementSibling);
     measure();
     return () => observer.disconnect();
   }, []);
+
+  const openingView = () => {
+    if (!target || fitted >= ZOOM_FITTED_MIN) return null;
+
+    const whole = Math.min((room.width - 2 * MARGIN) / target.width, (frameHeight - 2 * MARGIN) / target.height);
+    return { zoom: Math.max(fitted, Math.min(whole, ZOOM_TARGET)), ...middleOf(target) };
+  };
+  // Moving to another box keeps a readable scale, but a drawing of another size starts over.
   useLayoutEffect(() => {
-    if (!target) return setView(null);
-    const whole = Math.min((room.width - 2 * MARGIN) / target.width, (frameHeight - 2 * MARGIN) / target.height, 0.9);
-    const middle = { x: target.x + target.width / 2, y: target.y + target.height / 2 };
-    setView(fitted < 0.6 ? { zoom: Math.max(fitted, whole), ...middle } : null);
-  }, [target, width, height, room.width]);
+    const keepsScale = target && view && zoom >= ZOOM_FITTED_MIN;
+    setView(keepsScale ? { zoom, ...middleOf(target) } : openingView());
+  }, [target]);
+  useLayoutEffect(() => setView(openingView()), [width, height, room.width]);
   useLayoutEffect(() => {
     if (!view) return;
     const { x, y, left, top } = { ...center, ...view };

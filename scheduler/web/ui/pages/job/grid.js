@@ -60,7 +60,7 @@ function cell({ run, href, date, states, durations_ms }, task, row) {
   const state = CELLS[states[row]];
   if (!state) return html`<span class=${run.compacted ? `cell expired ${tone(run.status)}` : null} />`;
   const took = durations_ms[row] ? `, ${duration(durations_ms[row])}` : "";
-  return html`<a class=${state.kind} href="${href}?task=${task}#task" tabindex="-1"
+  return html`<a class=${state.kind} href="${href}?task=${task}" tabindex="-1"
     title="${task}, ${date}: ${state.label}${took}" />`;
 }
 

@@ -14,7 +14,7 @@ export function TaskActions({ run, step, task }) {
     isItemEnded &&
     html`<${Field} label="Apply to" name="target">
       <option value="${step.name}[${task.index}]">Only ${taskName(task)}</option>
-      <option value=${step.name} disabled=${!isStepEnded}>All ${number(step.size)} items of ${step.name}</option>
+      <option value=${step.name} disabled=${!isStepEnded}>All ${number(step.size)} indexes of ${step.name}</option>
     <//>`;
   const retry = ({ target = step.name, ...flags }) =>
     request("POST", api(["runs", run.id, "retry"]), {
@@ -40,7 +40,7 @@ export function TaskActions({ run, step, task }) {
     ${markButton("failed")}
     <${Action} key="retry" label="Retry from here" title="Retry from ${step.name}" perform=${retry}>
       <p>This reruns the task and everything downstream of it, even if they succeeded.</p>
-      <p>The run's other failed tasks are retried too${isItemEnded && ", unless you choose one item"}.</p>
+      <p>The run's other failed tasks are retried too${isItemEnded && ", unless you choose one index"}.</p>
       ${scope()}
       ${run.newer_version && html`<label><input type="checkbox" name="current" /> Use version ${run.newer_version} of the job</label>`}
       <label><input type="checkbox" name="downstream" /> Then rerun the downstream jobs</label>

@@ -78,8 +78,10 @@ export function Waits({ run }) {
 /** @param {Props<{ run: Schemas["RunView"] }>} props */
 export function Warnings({ run }) {
   const steps = run.steps.filter((step) => step.warning);
-  if (steps.length === 0) return null;
+  const kept = run.retries?.warnings ?? [];
+  if (steps.length === 0 && kept.length === 0) return null;
   return html`<section class="note wait" aria-label="Warnings">
+    ${kept.map((warning) => html`<p><b>Possibly out of date:</b> <${Message} text="${warning}." /></p>`)}
     ${steps.map((step) => html`<p><b>${step.name}</b> <${Message} text="${step.warning}." /></p>`)}
   </section>`;
 }

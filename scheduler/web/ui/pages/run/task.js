@@ -12,6 +12,8 @@ import { TaskActions } from "./actions.js";
 import { Files } from "./files.js";
 import { Command, Outputs, Resources, TaskSource } from "./panels.js";
 
+/** The page scrolls to a chosen task if less of its details is in view, as in a narrow window. */
+const VISIBLE_PX_MIN = 300;
 const PANELS = new Map([
   ["", { title: "Log", view: Log }],
   ["outputs", { title: "Outputs", view: Outputs }],
@@ -28,8 +30,11 @@ export function Task({ run, selected, query }) {
   const task = tasks.data?.items[0];
   const anchor = useRef(null);
   useEffect(() => {
-    if (tasks.data && location.hash === "#task") anchor.current.parentNode.scrollIntoView({ block: "nearest" });
-  }, [Boolean(tasks.data)]);
+    if (!tasks.data || !query.task) return;
+
+    const card = anchor.current.parentNode;
+    if (card.getBoundingClientRect().top > innerHeight - VISIBLE_PX_MIN) card.scrollIntoView({ block: "nearest" });
+  }, [Boolean(tasks.data), query.task, query.index]);
   const attempts = task?.attempts ?? [];
   const attempt = attempts.find((entry) => entry.number === Number(query.attempt)) ?? attempts.at(-1);
   const usage = useLive(attempt && attempt.state !== "ended" && api(["usage"], { run: run.id, ...selected }));

@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from .graph import Graph
 
 
-def step(name: str, **fields: Unpack[TaskFields]) -> Any:
+def add_task(name: str, **fields: Unpack[TaskFields]) -> Any:
     """Adds a task that is not a function. The return value works with `>>`, and `["KEY"]` is an output."""
-    return _graph("step").add_step(name, fields)
+    return _graph("add_task").add_step(name, fields)
 
 
 def chain(*calls: object) -> None:

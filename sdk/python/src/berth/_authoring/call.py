@@ -36,7 +36,7 @@ class Call(Encoder):
 
     def bind(self, args: Sequence[object], kwargs: dict[str, Any]) -> None:
         # A decorator may supply arguments, so only the outermost signature counts.
-        signature = inspect.signature(self.function, follow_wrapped=False)
+        signature = signature_of(self.function, follow_wrapped=False)
         try:
             given = signature.bind(*args, **kwargs).arguments
         except TypeError as error:
@@ -133,6 +133,16 @@ class Call(Encoder):
         return [step for step in steps if step != ["each", []]]
 
 
+def signature_of(function: Any, follow_wrapped: bool = True) -> inspect.Signature:
+    """Returns a signature even if its deferred annotations (PEP 649) name something that is undefined."""
+    options: dict[str, Any] = {}
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        options["annotation_format"] = Format.FORWARDREF
+    return inspect.signature(function, follow_wrapped=follow_wrapped, **options)
+
+
 def closure_cells(function: object, seen: set[object] | None = None) -> Iterator[tuple[str, Any]]:
     """Yields the variables that a function captures, directly or through the functions that it captures."""
     seen = set() if seen is None else seen
@@ -145,7 +155,7 @@ def closure_cells(function: object, seen: set[object] | None = None) -> Iterator
 
 def _fingerprints(function: Any, root: Path) -> dict[str, int]:
     """Hashes a function's plain captured values and defaults, to tell a loop's functions apart."""
-    values = {name: param.default for name, param in inspect.signature(function).parameters.items()}
+    values = {name: param.default for name, param in signature_of(function).parameters.items()}
     values.update((name, cell.cell_contents) for name, cell in closure_cells(function))
     plain = {name: value for name, value in values.items() if isinstance(value, (str, int, date, Path))}
     return {name: zlib.crc32(repr(value).replace(str(root), "").encode()) for name, value in plain.items()}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import inspect
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -15,7 +14,7 @@ from typing import Any
 from .. import _context
 from .._decorators import BranchFunction, GroupFunction, _Decorated, default_name
 from .._errors import GraphError
-from .call import Call
+from .call import Call, signature_of
 from .placeholders import Condition, Handle, Item, Placeholder, Result, Step, Value, Variable, nodes_of
 from .source import find_condition, find_try
 
@@ -68,6 +67,7 @@ class Node:
     after: list[Node] = field(default_factory=list)
     conditions: list[str] = field(default_factory=list)
     members: list[Node] = field(default_factory=list)
+    sites: dict[str, tuple[str, int]] = field(default_factory=dict)
     call: Call | None = None
     is_branch: bool = False
     uses_run_dir: bool = False
@@ -148,6 +148,8 @@ class Graph:
         self.params = params
         self.defaults = defaults
         self.nodes: dict[str, Node] = {}
+        self.extra_files: dict[str, str] = {}
+        """Files that tasks need even if the upload's rules leave them out, by path."""
         self.scope = Scope()
         self.last_if: tuple[Scope, int, Condition] | None = None
         """The scope, the number of nodes and the condition at the end of the last `if_` block."""
@@ -205,6 +207,7 @@ class Graph:
     ) -> Any:
         function = target.__wrapped__
         node = self._add(target._name or default_name(function), target._fields, items)
+        node.sites = {**target._sites, "": node.sites[""]}
         if isinstance(target, GroupFunction):
             with self.within(group=node, items=node.items, conditions=()):
                 returned = function(*args, **kwargs)
@@ -232,6 +235,7 @@ class Graph:
         if not _context.call and (place := find_try(self._recording_frame)):
             self._calls_in_try.append(f"`{name}` in the `try` around {place}")
         node = Node(self, name, self.scope, items or self.scope.items, conditions=list(self.scope.conditions))
+        node.sites = _context.call_sites(given)
         fields = dict(given)
         after = fields.pop("after", [])
         for entry in after if isinstance(after, (list, tuple)) else [after]:
@@ -243,7 +247,7 @@ class Graph:
                 raise GraphError(f"`{name}` cannot run after `{entry}`, which the job has not called yet")
         if "if_" in fields:
             node.conditions.append(self.condition(fields.pop("if_"))._text)
-        if "files" in fields:
+        if isinstance(fields.get("files"), Mapping):
             fields["files"] = {path: _file(node, content) for path, content in fields["files"].items()}
         node.fields = to_templates(fields, node)
         if items:
@@ -302,7 +306,7 @@ def with_item(
     function: Callable[..., object], item: object, kwargs: dict[str, Any]
 ) -> tuple[list[object], dict[str, Any]]:
     """Returns the arguments for one item of a `map`."""
-    names = list(inspect.signature(function).parameters)
+    names = list(signature_of(function).parameters)
     free = [name for name in names if name not in kwargs]
     return ([], {**kwargs, free[0]: item}) if free and free[0] != names[0] else ([item], kwargs)
 

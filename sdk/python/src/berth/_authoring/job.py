@@ -12,19 +12,22 @@ from contextlib import suppress
 from datetime import date, datetime
 from pathlib import Path
 from threading import get_ident
+from types import SimpleNamespace
 from typing import Any, Literal, get_args, get_origin, get_type_hints
 
 from .. import _context, _project
 from .._decorators import TaskFunction
 from .._errors import GraphError
-from .._runtime import CALL_FILE, DIRECTORY, SKIP_EXIT_CODE
+from .._runtime import CALL_FILE, DIRECTORY, RETRY_EXIT_CODES, SKIP_EXIT_CODE
 from .._spec import Job, as_text
 from .._task import secret_variable
 from .._values import to_line
 from . import preload
-from .call import Call, closure_cells
+from .call import Call, closure_cells, signature_of
+from .code_digest import Sources
 from .graph import Graph, Node, Reached, to_templates
 from .guard import guarded
+from .origins import SourceMap
 from .placeholders import Variable
 from .source import frozen_values
 
@@ -37,26 +40,36 @@ _PARAM_TYPES = {
     datetime: "timestamp",
 }
 _ITEM_TYPES = {str: "text", int: "integer", float: "float", dict: "json"}
+_TABLES = ("container", "defaults", "env", "exec", "files", "params", "python")
+"""The fields that the SDK reads or extends before the spec is validated."""
 _CALL_BYTES_MAX = 100_000
 _SECRET = re.compile(r"(?<!\$)\$\{(secrets\.[^}]+|connections\.[^}]+\.(?:password|url|client_key))\}")
 
 
 class FunctionJob(Job):
-    def __init__(self, function: Any, name: str, given: Mapping[str, Any]) -> None:
+    def __init__(
+        self, function: Any, name: str, given: Mapping[str, Any], sites: Mapping[str, tuple[str, int]]
+    ) -> None:
         if _context.recorder():
             raise GraphError("a job cannot be defined inside a job function; use `berth.group`")
         fields = to_templates(given)
+        source_map = SourceMap(sites)
+        _check_tables(fields, source_map, "")
+        _check_tables(fields.get("defaults", {}), source_map, "", "defaults")
+        self._default_exceptions = _replace_exceptions(fields.get("defaults", {}))
         self._python = _python_settings(fields, {})
         arguments = _declare_params(function, fields)
         if summary := inspect.getdoc(function):
             fields.setdefault("description", " ".join(summary.split("\n\n")[0].split()))
         super().__init__(name, **fields)
+        self._source_map = source_map
 
         own, running = _project.file_of(function.__globals__), _project.file_of(self._module)
         # A test runner or a thread may define the job, and then no import would define it again.
         self._is_replayable = running is not None and (running == own or _is_user_module(running))
         self._file = running if self._is_replayable else own
         self._root = self._find_root().resolve()
+        self._sources = Sources(self._root)
         is_replay = _context.call is not None and _context.call.get("job") == name
         stop_at = os.environ["BERTH_TASK"] if is_replay else None
         self._graph = Graph(self._root, arguments, fields.get("defaults", {}), stop_at)
@@ -70,6 +83,7 @@ class FunctionJob(Job):
         if not _context.call:
             self.warnings += frozen_values(inspect.unwrap(function), self._root) + _never_none(function)
         nodes = self._graph.nodes.values()
+        source_map.sites.update((node.name, node.sites) for node in nodes)
         if any(node.call or "python" in node.fields or "${spec.dir}" in str(node.fields) for node in nodes):
             if not self._file and not self.upload:
                 raise GraphError(
@@ -84,7 +98,7 @@ class FunctionJob(Job):
 
     @property
     def extra_files(self) -> Mapping[str, str]:
-        return _project.runtime_files() if self.upload else {}
+        return {**self._graph.extra_files, **_project.runtime_files()} if self.upload else {}
 
     def _spec(self) -> dict[str, Any]:
         # Only now have the modules finished loading, so that it is known which functions they export.
@@ -104,25 +118,45 @@ class FunctionJob(Job):
         if node.members:
             entry["tasks"] = [self._entry(member) for member in node.members]
         if node.call:
-            if node.uses_run_dir:
-                node.call.text("${run.dir}")
-            _add_secrets(entry)
-            secrets = _secrets_of(entry, self._document.get("defaults", {}))
-            settings = {"secrets": secrets, "serializer": entry.pop("serializer", None)}
-            if settings["serializer"] not in (None, "pickle"):
-                raise GraphError(f"the `serializer` of `{node.name}` can only be 'pickle'")
-            settings["has_preload"] = "preload" in {**self._python, **entry.get("python", {}), **entry}
-            self._add_program(entry, node.call.function)
-            entry["files"] = {
-                **entry.get("files", {}),
-                **node.call.files,
-                **{f"{DIRECTORY}/secret.{number}": f"${{{name}}}" for number, name in enumerate(secrets)},
-                CALL_FILE: self._call_file(
-                    node.call, {key: value for key, value in settings.items() if value}
-                ),
-            }
-            entry["skip_exit_codes"] = [*_as_list(entry.get("skip_exit_codes", [])), SKIP_EXIT_CODE]
+            _check_tables(entry, self._source_map, node.name)
+            if entry.get("serializer") not in (None, "pickle"):
+                origin = self._source_map.locate(node.name, ["serializer"])
+                raise GraphError(f"{origin}: the `serializer` of `{node.name}` can only be 'pickle'")
+
+            try:
+                self._add_call(entry, node, node.call)
+            except (GraphError, TypeError, AttributeError) as error:
+                # The job function has returned, so no traceback would show the user's code.
+                origin = self._source_map.locate(node.name, ["name"])
+                raise GraphError(f"{origin}: {error}") from error
         return entry
+
+    def _add_call(self, entry: dict[str, Any], node: Node, call: Call) -> None:
+        if node.uses_run_dir:
+            call.text("${run.dir}")
+        _add_secrets(entry)
+        secrets = _secrets_of(entry, self._document.get("defaults", {}))
+        settings = {"secrets": secrets, "serializer": entry.pop("serializer", None)}
+        exceptions = _replace_exceptions(entry) if "retry" in entry else self._default_exceptions
+        settings["retry"] = {key: list(map(self._class_name, kinds)) for key, kinds in exceptions.items()}
+        settings["has_preload"] = "preload" in {**self._python, **entry.get("python", {}), **entry}
+        # Nodes ignore the digest. It makes an edited function a different task for a retry.
+        settings["code"] = self._sources.digest(call.function)
+        self._add_program(entry, call.function)
+        entry["files"] = {
+            **entry.get("files", {}),
+            **call.files,
+            **{f"{DIRECTORY}/secret.{number}": f"${{{name}}}" for number, name in enumerate(secrets)},
+            CALL_FILE: self._call_file(call, {key: value for key, value in settings.items() if value}),
+        }
+        entry["skip_exit_codes"] = [*_as_list(entry.get("skip_exit_codes", [])), SKIP_EXIT_CODE]
+
+    def _class_name(self, kind: type) -> str:
+        """Returns the name that a class has on the nodes, where a script is imported as a module."""
+        module = kind.__module__
+        if module == "__main__":
+            module, _ = _project.locate(vars(sys.modules[module]), self._root)
+        return f"{module}.{kind.__qualname__}"
 
     def _call_file(self, call: Call, settings: Mapping[str, Any]) -> str:
         function, message = call.function, {**call.message, **settings}
@@ -225,10 +259,31 @@ def _python_settings(fields: dict[str, Any], inherited: Mapping[str, Any]) -> di
     if "preload" in fields:
         own = {**own, "preload": _as_list(fields.pop("preload"))}
     if reserved := sorted(own.keys() & {"script", "module", "code", "args"}):
-        raise GraphError(f"a function cannot set `python.{reserved[0]}`; use `berth.step`")
+        raise GraphError(f"a function cannot set `python.{reserved[0]}`; use `berth.add_task`")
     lists = [inherited.get("requirements", []), own.get("requirements", []), fields.pop("requirements", [])]
     requirements = sorted({requirement for listed in lists for requirement in _as_list(listed)})
     return {**inherited, **own, **({"requirements": requirements} if requirements else {})}
+
+
+def _check_tables(fields: Mapping[str, Any], source_map: SourceMap, task: str, *path: str) -> None:
+    for name in _TABLES:
+        if not isinstance(value := fields.get(name, {}), Mapping):
+            origin = source_map.locate(task, [*path, name])
+            raise GraphError(f"{origin}: `{name}` must be a dict, not {type(value).__name__}")
+
+
+def _replace_exceptions(fields: dict[str, Any]) -> dict[str, list[type]]:
+    """Replaces the exception classes in `retry` with exit codes. Returns those of `on` and of `not_on`."""
+    if not isinstance(retry := fields.get("retry"), Mapping):
+        return {}
+
+    found: dict[str, list[type]] = {}
+    for key, code in RETRY_EXIT_CODES.items():
+        causes = _as_list(retry.get(key, []))
+        if classes := [cause for cause in causes if isinstance(cause, type) and issubclass(cause, Exception)]:
+            found[key] = [*classes]
+            fields["retry"] = {**fields["retry"], key: [code if c in classes else c for c in causes]}
+    return found
 
 
 def _add_secrets(entry: dict[str, Any]) -> None:
@@ -252,8 +307,8 @@ def _secrets_of(entry: Mapping[str, Any], defaults: Mapping[str, Any]) -> list[s
 
 def _declare_params(function: Any, fields: dict[str, Any]) -> dict[str, Variable]:
     """Adds a function's arguments to the field `params`, and returns their placeholders."""
-    hints, placeholders = get_type_hints(function), {}
-    for name, param in inspect.signature(function).parameters.items():
+    hints, placeholders = _parameter_types(function), {}
+    for name, param in signature_of(function).parameters.items():
         declared, placeholders[name] = _declare_param(param, hints.get(name) or _type_of(param.default))
         extra = fields.setdefault("params", {}).get(name, {})
         if not isinstance(extra, Mapping) or declared.keys() & extra.keys():
@@ -262,13 +317,28 @@ def _declare_params(function: Any, fields: dict[str, Any]) -> dict[str, Variable
     return placeholders
 
 
+def _parameter_types(function: Any) -> dict[str, Any]:
+    """Evaluates the annotations of the parameters. That of the result may exist only for type checkers."""
+    params = signature_of(function).parameters.values()
+    annotated = {param.name: param.annotation for param in params if param.annotation is not param.empty}
+    try:
+        return get_type_hints(
+            SimpleNamespace(__annotations__=annotated), inspect.unwrap(function).__globals__
+        )
+    except NameError as error:
+        raise GraphError(
+            f"cannot read the parameter types of `{function.__name__}`: {error}; "
+            "define it before the job, and outside `if TYPE_CHECKING:`"
+        ) from None
+
+
 def _never_none(function: Any) -> list[str]:
     """Warns of the parameters whose annotation allows `None`, although no run can pass it."""
-    hints = get_type_hints(function)
+    hints = _parameter_types(function)
     return [
         f"the parameter `{name}` can never be None, because only a default of None makes it optional; "
         "change its default or its annotation"
-        for name, param in inspect.signature(function).parameters.items()
+        for name, param in signature_of(function).parameters.items()
         if param.default is not None and type(None) in get_args(hints.get(name))
     ]
 

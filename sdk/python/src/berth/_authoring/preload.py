@@ -18,6 +18,9 @@ def leading_libraries(module_name: str) -> list[str]:
 
     Such code could set a variable that a library reads when it is imported, such as `OMP_NUM_THREADS`.
     """
+    if module_name == "berth._dbt.runner":
+        return ["berth._dbt.warm_up"]
+
     file = getattr(sys.modules.get(module_name), "__file__", None)
     if not file:
         return []

@@ -19,6 +19,7 @@ from .._errors import GraphError
 from .._spec import as_text
 from .._task import _env_name, secret_variable
 from . import runner
+from .inputs import digest
 
 if TYPE_CHECKING:
     from typing import Unpack
@@ -32,6 +33,16 @@ _CONNECTION_FIELDS = ("HOST", "PORT", "DATABASE", "USER", "PASSWORD", "SSLMODE",
 _NAME_MAX = 63
 _FULL_NAME_MAX = 96
 _MEMORY = "512Mi"
+_CPU = "750m"
+"""Each concurrent task imports dbt again, so a node should run about one for each core."""
+_PARSE_TASK = "parse-project"
+_WRITE_PLAN = """\
+import sys
+sys.path[:] = [sys.argv[1], *filter(None, sys.path)]
+from berth._dbt.runner import write_plan
+del sys.path[0]
+write_plan(*sys.argv[2:])
+"""
 _TEMPLATE = re.compile(r"(?<!\$)\$\{([^}]*)\}")
 _TEXT_STAND_IN = "12345"
 """This is also valid where a profile expects a number, such as a port."""
@@ -80,25 +91,33 @@ def dbt(
     if "memory" not in graph.defaults.get("resources", {}):
         shared["resources"] = {"memory": _MEMORY, **shared.get("resources", {})}
     if single_task:
+        _add_packages_of_single_task(path, options, shared, graph)
         return task(name, **shared)(runner.dbt_build)(directory, options)
 
     for key, value in selection.items():
-        if value is not None and (type(value) is not str or _TEMPLATE.search(value)):
+        if value is not None and not _is_constant(value):
             raise GraphError(
                 f"`{key}` decides which tasks the job has; pass a constant string, or set `single_task=True`"
             )
-    tasks = _plan(path, _stand_in(options, graph), _environment(shared, graph))
+    tasks = _read_project(path, options, shared, graph)
+    if not tasks:
+        raise GraphError(f"dbt selects nothing to build in {path}; check the selection with `dbt list`")
+
+    resources = shared.get("resources", {})
+    if not {"cpu", "cpu_max"} & {*graph.defaults.get("resources", {}), *resources}:
+        shared["resources"] = {"cpu": _CPU, **resources}
     graph_digest = runner.graph_digest(tasks)
     group_fields = {key: shared.pop(key) for key in _GROUP_FIELDS if key in shared}
 
     def add_tasks() -> None:
+        parsed = task(_PARSE_TASK, **shared)(runner.dbt_parse)(directory, options)
         calls: dict[str, object] = {}
         for key, planned in tasks.items():
             after = [calls[upstream] for upstream in planned.after]
             function = task(_task_name(planned.name, graph.scope.prefix), after=after, **shared)(
                 runner.dbt_build
             )
-            calls[key] = function(directory, options, key, graph_digest, planned.checksum)
+            calls[key] = function(directory, options, key, graph_digest, planned.checksum, parsed)
 
     return group(name, **group_fields)(add_tasks)()
 
@@ -109,23 +128,63 @@ def _task_name(name: str, prefix: str) -> str:
     limit = min(_NAME_MAX, _FULL_NAME_MAX - len(prefix)) - len("-99")
     if 0 < len(valid) <= limit:
         return valid
-    suffix = f"-{runner.digest(name)[:6]}"
+    suffix = f"-{digest(name)[:6]}"
     return (valid[: max(0, limit - len(suffix))] + suffix).lstrip("-")
 
 
-def _plan(path: Path, options: Mapping[str, Any], environment: Mapping[str, str]) -> dict[str, runner.Task]:
+def _is_constant(value: object) -> bool:
+    return type(value) is str and not _TEMPLATE.search(value)
+
+
+def _add_packages_of_single_task(
+    path: Path, options: Mapping[str, Any], fields: Mapping[str, Any], graph: Graph
+) -> None:
+    """A single task needs no plan, so its project need not be readable on this machine."""
+    if not any((path / name).exists() for name in ("packages.yml", "dependencies.yml")):
+        return
+
+    known = {key: value for key, value in options.items() if key == "vars" or _is_constant(value)}
+    try:
+        _read_project(path, known, fields, graph)
+    except GraphError as error:
+        print(f"warning: dbt packages that Git ignores are not uploaded: {error}", file=sys.stderr)
+
+
+def _read_project(
+    path: Path, options: Mapping[str, Any], fields: Mapping[str, Any], graph: Graph
+) -> dict[str, runner.Task]:
+    """Has dbt parse the project, adds its packages to the upload, and returns its tasks."""
     with tempfile.TemporaryDirectory() as scratch:
         reply = Path(scratch, "plan.json")
-        encoded = json.dumps(options, default=str)
-        command = [sys.executable, runner.__file__, str(path), encoded, str(reply)]
+        encoded = json.dumps(_stand_in(options, graph), default=str)
+        sdk = str(Path(__file__).parents[2])
+        command = [sys.executable, "-c", _WRITE_PLAN, sdk, str(path), encoded, str(reply)]
+        environment = _environment(fields, graph)
         process = subprocess.run(command, env=environment, capture_output=True, text=True)
         if process.returncode:
             raise GraphError(f"cannot read the dbt project in {path}: {process.stderr.strip()}")
         sys.stderr.write(process.stderr)
-        tasks = {key: runner.Task(**fields) for key, fields in json.loads(reply.read_text()).items()}
-    if not tasks:
-        raise GraphError(f"dbt selects nothing to build in {path}; check the selection with `dbt list`")
-    return tasks
+        project = json.loads(reply.read_text())
+
+    _add_package_files([Path(file) for file in project["package_files"]], graph)
+    return {key: runner.Task(**planned) for key, planned in project["tasks"].items()}
+
+
+def _add_package_files(files: list[Path], graph: Graph) -> None:
+    """Git usually ignores installed packages, and a local one is a symlink, so the upload would lack them."""
+    if outside := next((file for file in files if not file.is_relative_to(graph.root)), None):
+        print(
+            f"warning: {outside} is outside of the upload; unless the nodes have it, "
+            f"set `packages-install-path` to a directory in {graph.root}",
+            file=sys.stderr,
+        )
+        return
+
+    for file in files:
+        try:
+            graph.extra_files[file.relative_to(graph.root).as_posix()] = file.read_bytes().decode()
+        except (OSError, UnicodeError) as error:
+            raise GraphError(f"cannot upload {file}: {error}") from None
 
 
 def _environment(fields: Mapping[str, Any], graph: Graph) -> dict[str, str]:

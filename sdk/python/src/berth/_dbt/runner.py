@@ -1,23 +1,30 @@
 """Divides a dbt project into tasks and runs them, through dbt's programmatic invocations (`dbtRunner`).
 
-dbt keeps global state, so recording a job runs this file as a script. It therefore has no relative imports.
+dbt keeps global state, so recording a job calls `write_plan` in another process.
 """
 
 from __future__ import annotations
 
-import hashlib
+import atexit
 import json
 import os
+import pickle
 import re
 import signal
 import sys
 import tempfile
+import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import Any
+
+from .. import _context
+from .._runtime.secrets import forms_of
+from .checksums import Checksums, is_ephemeral
+from .inputs import digest, fingerprint, packages, settings, source_files, strings, variables
 
 _BUILT = ("model", "seed", "snapshot", "function")
 _TESTS = ("test", "unit_test")
@@ -35,10 +42,6 @@ class Task:
     nodes: list[str]
     after: list[str] = field(default_factory=list)
     checksum: str = ""
-
-
-def digest(value: object) -> str:
-    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:12]
 
 
 def graph_digest(tasks: Mapping[str, Task]) -> str:
@@ -78,18 +81,15 @@ def plan(nodes: Mapping[str, Any], selected: set[str]) -> dict[str, Task]:
             tasks.setdefault(key, Task(name, [])).nodes.append(test)
             tested[key] = inputs
     for key in built:
-        if _is_ephemeral(nodes[key]) and tasks[key].nodes == [key]:
+        if is_ephemeral(nodes[key]) and tasks[key].nodes == [key]:
             del tasks[key]
 
-    # For each node, these are the tasks that its readers wait for, and a digest of its code.
+    # For each node, these are the tasks that its readers wait for.
     awaited: dict[str, set[str]] = {}
-    code: dict[str, str] = {}
     for key in ancestors:
         awaited[key] = (
             {key} if key in tasks else {task for parent in parents[key] for task in awaited[parent]}
         )
-        inlined = sorted(code[parent] for parent in parents[key] if _is_ephemeral(nodes[parent]))
-        code[key] = digest([_code(nodes[key]), inlined])
     barriers = {test: mask(inputs) for test, inputs in tested.items() if inputs}
     for key, task in tasks.items():
         after = {task for parent in tested.get(key, parents.get(key, ())) for task in awaited[parent]}
@@ -101,7 +101,6 @@ def plan(nodes: Mapping[str, Any], selected: set[str]) -> dict[str, Task]:
             if not any(follows(upstream, barrier) for upstream in after)
         ]
         task.after = sorted([*after, *blocking])
-        task.checksum = digest({node: code.get(node) or _code(nodes[node]) for node in task.nodes})
     order = TopologicalSorter({key: tasks[key].after for key in sorted(tasks)}).static_order()
     return {key: tasks[key] for key in order}
 
@@ -109,14 +108,6 @@ def plan(nodes: Mapping[str, Any], selected: set[str]) -> dict[str, Task]:
 def _name(unique_id: str) -> str:
     """Removes the resource type and the package."""
     return unique_id.split(".", 2)[2]
-
-
-def _code(node: Any) -> str:
-    return str(node.checksum.checksum if node.resource_type == "seed" else getattr(node, "raw_code", ""))
-
-
-def _is_ephemeral(node: Any) -> bool:
-    return bool(node.resource_type == "model" and node.config.materialized == "ephemeral")
 
 
 def _selector(node: Any) -> str:
@@ -134,7 +125,7 @@ def _selector(node: Any) -> str:
 class _Project:
     """The parsed project in the working directory."""
 
-    def __init__(self, options: Mapping[str, Any], scratch: str) -> None:
+    def __init__(self, options: Mapping[str, Any], scratch: str, parsed: bytes | None) -> None:
         self._flags = ["--target-path", scratch, "--log-path", scratch, "--log-level-file", "none"]
         self._flags += ["--no-write-json", "--no-use-colors", *_flags(options, ["target"])]
         self._flags += ["--vars", json.dumps(options.get("vars", {}), default=str, ensure_ascii=False)]
@@ -142,10 +133,73 @@ class _Project:
         self._events: set[str] = set()
         self.selection = _flags(options, ["select", "exclude", "selector"])
         self._manifest: Any = None
-        self._manifest = self._invoke("parse", "--quiet").result
+        self._tasks: dict[str, Task] | None = None
+        if not parsed or not self._restore(parsed):
+            print("Parsing the project again, because it has changed." if parsed else "Parsing the project.")
+            self._manifest = None
+            self._manifest = self._invoke("parse", "--quiet").result
+
         self.nodes: dict[str, Any] = {}
         for kind in ("nodes", "sources", "unit_tests", "functions", "metrics", "semantic_models"):
             self.nodes.update(getattr(self._manifest, kind, {}))
+
+    @property
+    def _config(self) -> Any:
+        """The project and the profile of the last invocation."""
+        from dbt.adapters.factory import FACTORY
+
+        (adapter,) = FACTORY.adapters.values()
+        return adapter.config
+
+    def _fingerprint(self) -> str:
+        return digest([fingerprint(self._config, self._manifest), self.selection])
+
+    def save(self, secrets: Iterable[str]) -> bytes | None:
+        """Returns the manifest and the plan for other tasks, unless they may contain a secret."""
+        # The private attributes are a lock, and indexes that dbt builds on demand.
+        state = {name: value for name, value in vars(self._manifest).items() if not name.startswith("_")}
+        # Planning changes the manifest, so it comes second.
+        manifest = pickle.dumps(state)
+
+        read = "\0".join(strings(variables(self._config, self._manifest)))
+        visible = "\0".join(strings(settings(self._config)))
+        if any(secret in read or (secret in visible and secret.encode() in manifest) for secret in secrets):
+            print("warning: the parsed project may contain a secret, so every task will parse it again")
+            return None
+
+        return _header() + zlib.compress(pickle.dumps((self._fingerprint(), manifest, self.plan())))
+
+    def _restore(self, parsed: bytes) -> bool:
+        """Adopts the result of `save`. Returns false if this task's own parse could differ from it."""
+        from dbt.contracts.graph.manifest import Manifest
+
+        if not parsed.startswith(_header()):
+            return False
+        expected, manifest, tasks = pickle.loads(zlib.decompress(parsed.removeprefix(_header())))
+        self._manifest = Manifest()
+        vars(self._manifest).update(pickle.loads(manifest))
+
+        # With a manifest, this command only loads the profile and the project's settings.
+        self._invoke("parse", "--quiet")
+        if self._fingerprint() != expected:
+            return False
+
+        # Without a sandbox, each task has the project at another path.
+        projects = self._config.load_dependencies()
+        for node in self._manifest.nodes.values():
+            if node.resource_type == "seed":
+                node.root_path = projects[node.package_name].project_root
+        self._tasks = tasks
+        return True
+
+    def describe(self) -> dict[str, Any]:
+        """Returns the tasks with their checksums, and the files of the installed packages."""
+        config, tasks = self._config, self.plan()
+        checksums = Checksums(config, self._manifest)
+        for task in tasks.values():
+            task.checksum = digest([checksums.of(self.nodes[node]) for node in task.nodes])
+        files = [os.path.abspath(path) for package in packages(config) for path in source_files(package)]
+        return {"tasks": tasks, "package_files": files}
 
     def _invoke(self, *arguments: str) -> Any:
         from dbt.cli.main import dbtRunner
@@ -159,6 +213,9 @@ class _Project:
         return outcome
 
     def plan(self) -> dict[str, Task]:
+        if self._tasks is not None:
+            return self._tasks
+
         output = ["--output", "json", "--output-keys", "unique_id", "--log-level", "none"]
         lines = self._invoke("list", *self.selection, *output).result
         if self._events & {"NoNodesForSelectionCriteria", "SelectorReportInvalidSelector"}:
@@ -187,13 +244,18 @@ class _Project:
         return {one.node.unique_id for one in results if one.node.resource_type != "operation"}
 
     def duckdb_file(self) -> Path | None:
-        from dbt.adapters.factory import get_adapter_by_type
-
         if self._manifest.metadata.adapter_type != "duckdb":
             return None
-        path = get_adapter_by_type("duckdb").config.credentials.path
+        path = self._config.credentials.path
         # `:memory:`, `md:` and URLs are not files.
         return None if re.match(r"\w*:", path) else Path(path).expanduser().resolve()
+
+
+def _header() -> bytes:
+    """Identifies the classes in a pickled parse. A retry can have another version of dbt."""
+    from dbt.version import __version__
+
+    return f"dbt {__version__}\n".encode()
 
 
 def _flags(options: Mapping[str, Any], names: Iterable[str]) -> list[str]:
@@ -201,13 +263,13 @@ def _flags(options: Mapping[str, Any], names: Iterable[str]) -> list[str]:
 
 
 @contextmanager
-def _open(directory: str, options: Mapping[str, Any]) -> Iterator[_Project]:
+def _open(directory: str, options: Mapping[str, Any], parsed: bytes | None = None) -> Iterator[_Project]:
     os.chdir(directory)
     os.environ.setdefault("DBT_PROFILES_DIR", os.getcwd())
     # Otherwise every task would report itself as a new user, and leave that ID in the project.
     os.environ.setdefault("DBT_SEND_ANONYMOUS_USAGE_STATS", "false")
     with tempfile.TemporaryDirectory() as scratch:
-        yield _Project(options, scratch)
+        yield _Project(options, scratch, parsed)
 
 
 def _lock(database: Path) -> None:
@@ -222,8 +284,40 @@ def _lock(database: Path) -> None:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
 
 
+def _exit_early() -> None:
+    """An exit handler that skips destroying dbt's objects, which takes longer than a small model.
+
+    It hides no later failure, because the agent fails a function task that has not written its result.
+    """
+    atexit.unregister(_exit_early)
+    # Adapters close their connections in such handlers.
+    atexit._run_exitfuncs()
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(0)
+
+
+def dbt_parse(directory: str, options: dict[str, Any]) -> bytes | None:
+    """The function of the group's first task. It parses the project for the others."""
+    with _open(directory, options) as project:
+        return project.save(_secrets())
+
+
+def _secrets() -> list[str]:
+    """Returns the strings that reveal the secrets and passwords that this task has received."""
+    if not _context.call:
+        return []
+    files = Path(_context.call["directory"]).glob("secret.*")
+    return [form for file in files for form in forms_of(file.read_bytes().decode(errors="replace"))]
+
+
 def dbt_build(
-    directory: str, options: dict[str, Any], key: str = "", graph: str = "", checksum: str = ""
+    directory: str,
+    options: dict[str, Any],
+    key: str = "",
+    graph: str = "",
+    checksum: str = "",
+    parsed: bytes | None = None,
 ) -> None:
     """The task function. It runs one task of the plan or, without `key`, the whole selection.
 
@@ -232,7 +326,7 @@ def dbt_build(
     upload = Path.cwd()
     # dbt cancels its running queries on `KeyboardInterrupt`, but not on `berth.Stopped`.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with _open(directory, options) as project:
+    with _open(directory, options, parsed) as project:
         selection = project.selection
         expected: set[str] = set()
         if key:
@@ -245,7 +339,7 @@ def dbt_build(
                 )
             nodes = [project.nodes[node] for node in tasks[key].nodes]
             selection = ["--indirect-selection", "empty", "--select", *map(_selector, nodes)]
-            expected = {node.unique_id for node in nodes if not _is_ephemeral(node)}
+            expected = {node.unique_id for node in nodes if not is_ephemeral(node)}
         if database := project.duckdb_file():
             if key and database.is_relative_to(upload):
                 raise DbtError(
@@ -257,16 +351,14 @@ def dbt_build(
         if not finished or expected - finished:
             raise DbtError(f"dbt has not run {', '.join(sorted(expected - finished)) or 'any node'}")
 
+    atexit.register(_exit_early)
 
-def _write_plan(directory: str, options: str, reply: str) -> None:
+
+def write_plan(directory: str, options: str, reply: str) -> None:
     try:
         with _open(directory, json.loads(options)) as project:
-            Path(reply).write_text(json.dumps(project.plan(), default=asdict))
+            Path(reply).write_text(json.dumps(project.describe(), default=asdict))
     except DbtError as error:
         sys.exit(str(error))
     except ModuleNotFoundError as error:
         sys.exit(f"{error}; add dbt's adapter to the project's dependencies, and install them")
-
-
-if __name__ == "__main__":
-    _write_plan(*sys.argv[1:])

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 DIRECTORY = ".berth-call"
 CALL_FILE = f"{DIRECTORY}/call.json"
 SKIP_EXIT_CODE = 219
+RETRY_EXIT_CODES = {"not_on": 221, "on": 220}
+"""What stands for the exception classes in each list of `retry`, in order of precedence."""
 _UNFINISHED = "unfinished"
 """A file next to the output until there is a result. The agent fails a task that leaves it there."""
 _FINISHED = "finished"
@@ -71,10 +73,11 @@ def _raise_on_stop() -> None:
 
 def _run(root: str, task_dir: str) -> None:
     _context.call = call = {**from_line(_read(CALL_FILE)), "root": root}
-    files = Files(_move_call_directory(task_dir), call)
+    call["directory"] = _move_call_directory(task_dir)
+    files = Files(call["directory"], call)
     output_path = os.environ["BERTH_OUTPUT"]
     process = os.getpid()
-    sys.path[1:1] = [os.path.normpath(os.path.join(root, path)) for path in call["path"]]
+    _extend_search_path(root, call["path"])
     _context.defined_jobs = []
     known, started = set(sys.modules), time.process_time()
     __import__(call["module"])
@@ -125,6 +128,15 @@ def _run(root: str, task_dir: str) -> None:
     with open(output_path, "ab") as output:
         output.write("".join(f"\n{line}" for line in [*lines, ""]).encode())
     os.rename(f"{task_dir}/{_UNFINISHED}", f"{task_dir}/{_FINISHED}")
+
+
+def _extend_search_path(root: str, paths: list[str]) -> None:
+    """Lets this process, and any interpreter that it starts, import the project and this package."""
+    directories = [os.path.normpath(os.path.join(root, path)) for path in paths]
+    sys.path[1:1] = directories
+
+    inherited = [os.path.join(root, ".berth"), *directories, os.environ.get("PYTHONPATH")]
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, inherited))
 
 
 def _suggest_preload(modules: set[str], seconds: float) -> None:

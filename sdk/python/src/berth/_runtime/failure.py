@@ -5,16 +5,18 @@ from __future__ import annotations
 import atexit
 import json
 import os
+import re
 import signal
 import socket
 import sys
 from contextlib import suppress
-from traceback import TracebackException, walk_tb
+from pathlib import Path
+from traceback import TracebackException, extract_tb, walk_tb
 
 from .. import _context
 from .._task import Skip, Stopped
 from .._values import CodecError
-from . import SKIP_EXIT_CODE
+from . import RETRY_EXIT_CODES, SKIP_EXIT_CODE, imports
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 _CAUSES_MAX = 8
@@ -22,8 +24,10 @@ _NOTE_CHARS_MAX = 1200
 """As JSON, this many characters always fit into a datagram of the progress socket."""
 _NOT_UPLOADED = (
     "is not among the uploaded files. If Git ignores it, add it to .berthignore with `!`. "
-    "If another task writes it, use `${run.dir}`, because each task has its own copy of the project."
+    "If another task writes it, note that each task has its own copy of the project: in the job function, "
+    'pass the shared directory to both as an argument, as in `load("${run.dir}")`.'
 )
+_VARIABLE = re.compile(r"\$\{(run|params|spec|tasks?)\.[\w.-]+\}")
 
 
 def report(error: BaseException, root: str) -> int:
@@ -47,9 +51,35 @@ def report(error: BaseException, root: str) -> int:
         signal.raise_signal(error.signal_number)
     # Unlike `str`, this survives a `__str__` that raises.
     _set_note(str(TracebackException(type(error), error, None)), type(error).__name__)
-    if hint := _explain_missing(error, root):
+    if hint := _explain_variable(error, root) or _explain_missing(error, root):
         print(hint, file=sys.stderr)
+    return _exit_code(error)
+
+
+def _exit_code(error: BaseException) -> int:
+    """Tells the servers whether the task's `retry` lists the exception's class or one of its bases."""
+    listed = (_context.call or {}).get("retry", {})
+    classes = {f"{kind.__module__}.{kind.__qualname__}" for kind in type(error).__mro__}
+    for key, code in RETRY_EXIT_CODES.items():
+        if classes.intersection(listed.get(key, [])):
+            return code
     return 1
+
+
+def _explain_variable(error: BaseException, root: str) -> str | None:
+    """Gives the remedy if the missing path or the code that has failed contains a variable of the spec."""
+    texts = [str(error.filename)] if isinstance(error, OSError) else []
+    for frame in extract_tb(error.__traceback__):
+        if frame.filename.startswith(root + os.sep) and not frame.filename.startswith(_PACKAGE):
+            texts.append(frame.line or "")
+
+    if not (variable := _VARIABLE.search("\n".join(texts))):
+        return None
+    function = (_context.call or {}).get("function", "task").rpartition(".")[2]
+    return (
+        f"`{variable[0]}` is replaced in a task's arguments, but not in its code. Add a parameter to "
+        f'`{function}`, and pass it in the job function: `{function}("{variable[0]}")`.'
+    )
 
 
 def _set_note(text: str, kind: str = "") -> None:
@@ -68,8 +98,9 @@ def _explain_missing(error: BaseException | None, root: str) -> str | None:
     """Gives the remedy if the absence of a module, a program or a project's file has caused an error."""
     for _ in range(_CAUSES_MAX):
         if isinstance(error, ModuleNotFoundError) and error.name:
-            package = sys.modules.get(error.name.rpartition(".")[0])
-            if any(path.startswith(root + os.sep) for path in getattr(package, "__path__", [])):
+            if hint := imports.explain_local(error, Path(root)):
+                return hint
+            if imports.is_in_local_package(error.name, Path(root)):
                 return f"The module `{error.name}` {_NOT_UPLOADED}"
             return f"The module `{error.name}` is not installed. Add its package to the task's dependencies."
         if isinstance(error, FileNotFoundError) and (hint := _explain_missing_file(error, root)):

@@ -1,0 +1,63 @@
+//! The directory that a location names. It is not an entry of any listing.
+
+use std::env;
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
+use std::path::Path;
+
+use crate::store::{Owner, PrivateRoot};
+
+/// The bits of a mode that let all users list and enter a directory.
+const PUBLIC_BITS: u32 = 0o005;
+/// The types of ext4, XFS, Btrfs, ZFS, tmpfs and OverlayFS (see `statfs(2)`), which only one host mounts.
+const LOCAL_FILE_SYSTEMS: [i128; 6] =
+    [0xEF53, 0x5846_5342, 0x9123_683E, 0x2FC1_2FC1, 0x0102_1994, 0x794C_7630];
+
+/// Returns `true` for the run's directory or one in it. Berth, not the user, has chosen its node and its access.
+pub(super) fn belongs_to_run(dir: &Path) -> bool {
+    env::var_os("BERTH_RUN_DIR").is_some_and(|run_dir| !run_dir.is_empty() && dir.starts_with(run_dir))
+}
+
+/// Returns the mode and owner of a directory, unless all users may read it.
+pub(super) fn find_private(dir: &Path) -> Option<PrivateRoot> {
+    let found = fs::metadata(dir).ok()?;
+    if found.mode() & PUBLIC_BITS == PUBLIC_BITS {
+        return None;
+    }
+
+    Some(PrivateRoot { mode: found.mode() & 0o777, owner: Owner { uid: found.uid(), gid: found.gid() } })
+}
+
+/// Creates a directory that is as private as `source`, but writable for its owner. An existing one is not changed.
+pub(super) fn create_private(dir: &Path, source: PrivateRoot) -> io::Result<()> {
+    if dir.exists() {
+        return Ok(());
+    }
+
+    // A trailing slash would make `lchown` follow a symlink.
+    let dir = dir.components().as_path();
+    if let Some(parent) = dir.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    match DirBuilder::new().mode((source.mode & 0o777) | 0o700).create(dir) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
+        created => created?,
+    }
+
+    // Only root can give a directory to another user.
+    let _ = lchown(dir, Some(source.owner.uid), Some(source.owner.gid));
+    Ok(())
+}
+
+/// Returns the name of this node or machine, if no other one can have mounted the directory.
+pub(super) fn find_host(dir: &Path) -> Option<String> {
+    let file_system = i128::from(rustix::fs::statfs(dir).ok()?.f_type);
+    if !LOCAL_FILE_SYSTEMS.contains(&file_system) {
+        return None;
+    }
+
+    // A sandbox has a hostname of its own.
+    let name = env::var("BERTH_NODE").or_else(|_| fs::read_to_string("/proc/sys/kernel/hostname")).ok()?;
+    Some(name.trim().to_owned())
+}
