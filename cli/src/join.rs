@@ -197,7 +197,7 @@ pub(crate) async fn server(
         };
     };
 
-    // As a mere parent of the keys, the directory would get the default mode. The keys' own directory is created
+    // Create the data directory first, so that it gets mode 0700. The keys' own directory is created
     // only once there is a certificate, because its presence means that the server uses TLS.
     create_private_dir(data_dir).map_err(|error| Failure::cannot_write(data_dir, &error))?;
 

@@ -63,7 +63,7 @@ def invoice(client: berth.Client) -> None:
 
 
 def erase(client: berth.Client, customer: str) -> None:
-    client.erase_tenant(tenant_of(customer))
+    client.erase_tenant(tenant_of(customer), subtree=True)
     client.wait_for_erasure(tenant_of(customer), timeout=600)
     print(f"{customer} is erased")
 

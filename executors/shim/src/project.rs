@@ -32,6 +32,47 @@ pub const PINS_DIR: &str = ".berth-pins";
 pub const LEFT_BEHIND_KEY: &str = "berth-left-behind";
 /// The directory in which Python looks for the bytecode of the modules next to it (PEP 3147).
 const PYCACHE: &str = "__pycache__";
+/// The entries of `HOME` in which common tools keep their caches and settings.
+const TOOL_ENTRIES: &[&str] = &[
+    ".ansible",
+    ".aws",
+    ".azure",
+    ".bash_history",
+    ".bun",
+    ".cache",
+    ".cargo",
+    ".conda",
+    ".config",
+    ".dbt",
+    ".docker",
+    ".dotnet",
+    ".duckdb",
+    ".gnupg",
+    ".gradle",
+    ".gsutil",
+    ".ipython",
+    ".ivy2",
+    ".java",
+    ".jupyter",
+    ".keras",
+    ".kube",
+    ".local",
+    ".m2",
+    ".matplotlib",
+    ".mypy_cache",
+    ".npm",
+    ".nv",
+    ".pki",
+    ".pytest_cache",
+    ".python_history",
+    ".ruff_cache",
+    ".rustup",
+    ".ssh",
+    ".terraform.d",
+    ".triton",
+    ".wget-hsts",
+    ".yarn",
+];
 /// The limits of the comparison, which runs outside the task's cgroups. The task decides how many files there are.
 const NEW_ENTRIES_MAX: usize = 10_000;
 const DEPTH_MAX: usize = 64;
@@ -173,10 +214,9 @@ fn is_untouched(path: &Path, copy: &Metadata, original: &Metadata) -> bool {
     copy.is_file() && copy.len() == original.len() && copy.modified().ok() == Some(copy_time(path, original))
 }
 
-/// Returns true for Python's bytecode, and for hidden entries of the working directory and their contents. That
-/// directory is also `HOME`, where tools keep their own files under such names.
+/// Returns true for Python's bytecode, and for the files of known tools: the working directory is also `HOME`.
 fn belongs_to_tool(path: &Path) -> bool {
-    path.ends_with(PYCACHE) || path.as_os_str().as_bytes().starts_with(b".")
+    path.ends_with(PYCACHE) || TOOL_ENTRIES.iter().any(|entry| path.starts_with(entry))
 }
 
 fn open_dir(parent: &File, name: &OsStr) -> Option<File> {
@@ -398,7 +438,8 @@ mod tests {
     fn names_every_kind_of_write() {
         for (script, expected) in [
             ("touch out/1.csv", "out/1.csv"),
-            ("mkdir -p state/a; touch state/a/b", "state/a/b"),
+            ("mkdir -p .state/a; touch .state/a/b", ".state/a/b"),
+            ("touch .last_run .cache-key", ".cache-key, .last_run"),
             ("echo 2 > rates", "rates (changed)"),
             ("echo 2 > new; mv new rates", "rates (changed)"),
             ("cp -p twin rates", "rates (changed)"),

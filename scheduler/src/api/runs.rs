@@ -10,7 +10,6 @@ use berth_proto::time;
 use berth_proto::v1::runs_server::Runs;
 use berth_proto::v1::{self, ErrorCode, RunStatus};
 use berth_state::State;
-use berth_types::command::reply::Reply;
 use berth_types::command::{Command, MarkTask, RetryRun, split_item};
 use berth_types::id::{RequestId, RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::job_spec::{Count, local_name};
@@ -137,8 +136,11 @@ impl Runs for Api {
             downstream: request.downstream,
             repair,
         };
-        let (index, reply) = admitted.write(key, Command::RetryRun(retry)).await?;
-        let warnings = if let Reply::RetriedWithWarnings(warnings) = reply { warnings } else { Vec::new() };
+        let (index, _) = admitted.write(key, Command::RetryRun(retry)).await?;
+
+        let view = admitted.read(true).await?;
+        let retried = view.state.run_with_id(run).map(|handle| view.state.run(handle));
+        let warnings = retried.map(|record| view.state.retry_warnings(record)).unwrap_or_default();
         Ok(Response::new(v1::RetryRunReply { run: run.to_string(), index, warnings }))
     }
 

@@ -126,7 +126,13 @@ impl ScheduledBackups {
             let has_failed = result.is_err();
             let problem =
                 result.unwrap_or_else(|error| Some(format!("cannot back up to {}: {error}", self.config.to)));
-            self.problem.send_replace(problem.inspect(|problem| tracing::error!("{problem}")));
+            let is_new = self.problem.send_replace(problem.clone()) != problem;
+            match problem {
+                Some(problem) if has_failed => tracing::error!("{problem}"),
+                Some(problem) if is_new => tracing::warn!("{problem}"),
+                Some(_) | None => {}
+            }
+
             if has_failed {
                 sleep(RETRY_DELAY.min(self.config.interval).into()).await;
             }
@@ -144,7 +150,7 @@ impl ScheduledBackups {
                 Some(at) => format!("scheduled backups are overdue: the newest is from {}", at.rfc3339()),
                 None => "scheduled backups are overdue: none has been stored".to_owned(),
             });
-            alarm.send_replace(self.problem.borrow().clone().or(overdue));
+            alarm.send_replace(alarm_text(self.problem.borrow().clone(), overdue));
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -228,6 +234,11 @@ impl ScheduledBackups {
     }
 }
 
+/// Reports both causes, so that a lasting warning cannot hide that backups have stopped.
+fn alarm_text(problem: Option<String>, overdue: Option<String>) -> Option<String> {
+    problem.into_iter().chain(overdue).reduce(|problem, overdue| format!("{problem}; {overdue}"))
+}
+
 /// Writes a verified backup and the spec of its transfer to `dir`. Returns a warning if the backup is incomplete.
 fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Result<Option<String>> {
     // Retention applies to the generations with the same `from`, so it identifies the series and not the server.
@@ -279,6 +290,13 @@ fn own_disk_warning(to: &Path, staging: &Path) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn warning_does_not_hide_overdue_backups() {
+        let both = alarm_text(Some("own disk".into()), Some("overdue".into()));
+        assert_eq!(both.as_deref(), Some("own disk; overdue"));
+        assert_eq!(alarm_text(None, None), None);
+    }
 
     #[test]
     fn warns_unless_another_file_system_is_mounted() {

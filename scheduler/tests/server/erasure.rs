@@ -212,13 +212,15 @@ async fn namesakes_share_no_tokens_streams_replies_or_audit_events() {
     let cluster = SecureCluster::one_server().await;
     add_tenant(cluster.leader(), "shop").await;
     let parent = admin_of(&cluster, "shop", "parent").await;
+    let early_watch = watch(&parent).await;
     let mut tenants = TenantsClient::new(parent.clone());
     let child = v1::TenantSpec { name: ACME.into(), parent: Some("shop".into()), ..Default::default() };
     let create = v1::ApplyTenantsRequest { tenants: vec![child], ..Default::default() };
     tenants.apply(create.clone()).await.unwrap();
 
     let old = admin_of(&cluster, ACME, "old").await;
-    start(&old, ACME, "old-job").await;
+    let old_run = start(&old, ACME, "old-job").await;
+    assert!(reports(early_watch, &old_run).await, "a watch includes descendants that are added later");
     let old_watch = watch(&old).await;
     let parent_watch = watch(&parent).await;
 

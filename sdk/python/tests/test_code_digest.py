@@ -12,7 +12,9 @@ from cluster import Cluster
 import berth
 
 FLOW = """\
+import os
 import time
+from contextlib import nullcontext
 from math import floor as rounded
 
 import berth
@@ -22,6 +24,19 @@ from rates import fee
 STARTED = time.time()
 BASE = {"net": 100}
 BASE["extra"] = 200
+os.environ["COLOR"] = "red"
+os.custom = "read"
+rates.tax.PATCHED = "patched"
+
+IS_LIVE = True
+if IS_LIVE:
+    MODE = 1; MODE = 2
+else:
+    MODE = 3
+with nullcontext("a.json") as file:
+    SETTINGS = file
+with nullcontext("unread.json") as file:
+    OTHER = file
 
 def scaled(function):
     def wrapper():
@@ -38,6 +53,7 @@ def helper(depth):
 @berth.task(timeout="1h")
 def price(discount=500):
     from rates.late import LATE
+    print(MODE, SETTINGS, os.custom)
     total = 2 + 10
     return {"sum": rounded(total + helper(1) + rates.tax.vat() + fee() + LATE - discount), "at": STARTED}
 
@@ -98,6 +114,12 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
         ("2 + 10", "(\n2+10  # A comment.\n)", []),
         ("(discount=500):", "(discount: int = 500) -> dict:\n    'A docstring.'", []),
         ('"1h"', '"2h"', []),
+        ("IS_LIVE = True", "IS_LIVE = False", ["price"]),
+        ("MODE = 1; MODE = 2", "MODE = 2; MODE = 1", ["price"]),
+        *((text, '"new"', ["price"]) for text in ('"a.json"', '"read"', '"patched"')),
+        *((text, '"new"', []) for text in ('"unread.json"', '"red"')),
+        pytest.param("400", "0x" + "f" * 5000, ["price"], id="huge"),
+        ("@berth.job", "@berth.job(preload=['json'], defaults={'retry': {'on': [OSError]}})", []),
         ("UNUSED = 1", "UNUSED = 2", []),
     ],
 )

@@ -290,6 +290,7 @@ def test_edit_changes_only_the_tasks_that_run_the_code(project: Path) -> None:
         "models/more.yml": "models: [{ name: in_yaml, config: { sql_header: x111 } }, "
         "{ name: unaffected, description: x111 }]",
         "models/unaffected.sql": unaffected,
+        "models/documented.sql": "select 1 as id",
     }
     before = record(write(project, files | {f"models/{name}.sql": sql for name, sql in affected.items()}))
 
@@ -297,7 +298,8 @@ def test_edit_changes_only_the_tasks_that_run_the_code(project: Path) -> None:
         (project / path).write_text((project / path).read_text().replace("111", "222"))
     append(project / "models/returned_loans.sql", "and days > 0")
     append(project / "seeds/loans.csv", "6,1,1")
-    after = record(project)
+    documentation = "models: [{ name: documented, description: a, columns: [{ name: id, description: b }] }]"
+    after = record(write(project, {"models/documented.yml": documentation}))
 
     assert list(before) == list(after)
     assert {name for name in before if before[name] != after[name]} == {"loans", "book_loans", *affected}
@@ -308,8 +310,9 @@ import os, pathlib, unittest.mock
 from berth._dbt.runner import _open
 
 with _open(".", {}) as project:
-    assert project.save(["hunter2"]) is None
-    parsed = project.save(["unread"])
+    for secret in ["hunter2", "written-in-a-model", "library"]:
+        assert project.save({secret: "a"}) is None
+    parsed = project.save({"unread": "a", "duckdb": "b", "select": "c"})
 
     def is_reused(*flags, **env):
         with unittest.mock.patch.dict(os.environ, env):
@@ -321,6 +324,8 @@ with _open(".", {}) as project:
     assert not is_reused(LIBRARY_FILE="other.duckdb")
     assert not is_reused(TOKEN="other")
     assert not is_reused(OPTIONAL="set")
+    with unittest.mock.patch.object(project, "_dates", []):
+        assert not is_reused()
     assert is_reused(UNREAD="set")
     pathlib.Path("models/new.sql").write_text("select 1")
     assert not is_reused()
@@ -329,6 +334,7 @@ with _open(".", {}) as project:
 
 def test_parse_is_shared_only_with_equal_inputs_and_without_secrets(project: Path) -> None:
     write(project, {"models/env.sql": "select '{{ env_var('TOKEN') }}{{ env_var('OPTIONAL', '') }}'"})
+    write(project, {"models/literal.sql": "select 'written-in-a-model'"})
     python(project, REUSE, TOKEN="hunter2", **warehouse("localhost:1", "absent"))
 
 
@@ -350,6 +356,24 @@ def test_task_runs_exactly_its_nodes_or_fails(project: Path, tmp_path: Path) -> 
     (project / "models/shelf_rows/nested.sql").unlink()
     with pytest.raises(RuntimeError, match="other models or dependencies"):
         call(project, tasks["books"], LIBRARY_FILE=file)
+
+
+def test_ignored_variables_are_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for name in ["DBT_TARGET", "DBT_SCHEMA"]:
+        monkeypatch.setenv(name, "prod")
+    write(tmp_path, {"dbt_project.yml": ""})
+
+    def warnings(**arguments: Any) -> str:
+        @berth.job(upload=tmp_path)
+        def flow() -> None:
+            berth.dbt(single_task=True, **arguments)
+
+        return capsys.readouterr().err
+
+    assert "ignores DBT_SCHEMA, DBT_TARGET from" in warnings()
+    assert not warnings(target="dev", env={"DBT_SCHEMA": "dev"})
 
 
 def test_guide_shows_the_example() -> None:

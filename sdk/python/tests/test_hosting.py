@@ -60,3 +60,20 @@ def test_commands_print_the_documented_output(reader_env: dict[str, str]) -> Non
 def test_excerpts_are_from_the_backend() -> None:
     for excerpt in blocks("python", GUIDE):
         assert textwrap.indent(excerpt, "    ") in (EXAMPLE / "backend.py").read_text()
+
+
+def test_extractor_omits_nothing_silently(tmp_path: Path) -> None:
+    command = [sys.executable, str(EXAMPLE / "extract.py"), str(tmp_path)]
+    (tmp_path / "logo.png").touch()
+    assert subprocess.run(command, capture_output=True).returncode == 1
+
+    (tmp_path / "sub").mkdir()
+    (tmp_path / "a.htm").write_text("café", "latin-1")
+    (tmp_path / "sub/B.HTML").write_text("interface " * 10_000)
+    result = subprocess.run(command, text=True, capture_output=True, check=True)
+
+    first, *rest = result.stdout.splitlines()
+    assert first == "a.htm: café"
+    assert all(line.startswith("sub/B.HTML: ") and len(line) < 65_536 for line in rest)
+    assert result.stdout.count("interface") == 10_000
+    assert "skipped logo.png" in result.stderr and "a.htm is not UTF-8" in result.stderr

@@ -1,3 +1,4 @@
+import warnings
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, timedelta
 from typing import Any
@@ -74,6 +75,46 @@ def test_erases_a_subtree_and_releases_a_name(operator: berth.Client) -> None:
     with pytest.raises(berth.Error):
         operator.erase_tenant("firm", id=preview.id)
     assert operator.tenant("firm").id != preview.id
+
+
+def test_preview_names_the_template_that_keeps_parameters(operator: berth.Client) -> None:
+    operator.apply_tenant("mall")
+    for child in ["kiosk", "stall"]:
+        operator.apply_tenant(child, parent="mall")
+
+    # The second version drops the values, but the first is retained.
+    versions: list[Any] = [{"params": {"kiosk": {"email": "a@example.com"}}}, True]
+    params: Any = {"email": {"default": "none"}}
+    for children in versions:
+        job = berth.Job("report", tenant="mall", for_each_tenant=children, params=params)
+        job.add("gate", approval={"message": "Go?"})
+        operator.apply(job)
+        with pytest.warns(UserWarning, match="mall/report"):
+            operator.preview_erasure("kiosk")
+
+    with warnings.catch_warnings():
+        warnings.simplefilter("error", UserWarning)
+        operator.preview_erasure("stall")
+        operator.preview_erasure("mall", subtree=True)
+        operator.delete_job("mall/report")
+        operator.preview_erasure("kiosk")
+    operator.erase_tenant("mall", subtree=True)
+
+
+def test_lists_and_watches_the_runs_of_a_subtree(operator: berth.Client, cluster: Cluster) -> None:
+    operator.apply_tenant("host")
+    operator.apply_tenant("guest", parent="host")
+    job = berth.Job("gated", tenant="guest")
+    job.add("gate", approval={"message": "Go?"})
+    run = operator.start(job)
+
+    with berth.Client(cluster.leader_first(), token=operator.create_token("host/app", "admin")) as admin:
+        assert list(admin.runs()) == []
+        assert [listed.id for listed in admin.runs(all_tenants=True)] == [run]
+        assert next(admin.watch_runs(all_tenants=True)).id == run
+        with pytest.raises(berth.Invalid, match="either"):
+            list(admin.runs("gated", all_tenants=True))
+    operator.erase_tenant("host", subtree=True)
 
 
 def test_created_token_manages_secrets_until_revoked(operator: berth.Client, cluster: Cluster) -> None:

@@ -60,7 +60,9 @@ class Project:
             "BERTH_TASK": task["name"],
             "BERTH_TASK_COUNT": "1",
         }
-        return self._start(".berth/run.py", packages=["joblib", "cloudpickle"], **env)
+        return self._start(
+            ".berth/run.py", *task["python"]["args"], packages=["joblib", "cloudpickle"], **env
+        )
 
 
 @pytest.fixture
@@ -121,6 +123,17 @@ def test_children_import_the_module_without_recording_its_job(project: Project, 
     process = project.run(CHILDREN)
     assert process.returncode == 0, process.stderr
     assert process.stdout.split() == [importlib.metadata.version("berth-scheduler")]
+
+
+@pytest.mark.parametrize("files", [["wave.py"], ["wave/__init__.py"], ["__init__.py", "library.py"]])
+def test_neighbors_of_the_job_do_not_shadow_the_libraries_of_a_program(
+    project: Project, files: list[str]
+) -> None:
+    write(project.root, {f"dags/sales/{name}": "" for name in files})
+    code = "from wave import open; import importlib.util; assert not importlib.util.find_spec('library')"
+    body = f"subprocess.run([sys.executable, '-c', {code!r}], check=True)"
+    process = project.run("import subprocess, sys\n" + flow(body))
+    assert process.returncode == 0, process.stderr
 
 
 def test_deferred_annotations_may_name_what_is_undefined(project: Project) -> None:

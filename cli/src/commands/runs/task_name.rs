@@ -62,10 +62,9 @@ async fn find_index(client: &Client, run: &str, name: &str, item: &str) -> Resul
         }
     }
     if found.is_none() && number.is_none() && client.run(run).await?.compacted {
-        let message =
-            format!("cannot find {name}[{item}]: a compacted run no longer has the values of its indexes");
+        let message = format!("cannot find {name}[{item}]: a compacted run no longer has its `each` values");
         return Err(
-            Failure::new(Exit::NotFound, None, message).help(format!("use an index, as in `{name}[0]`"))
+            Failure::new(Exit::NotFound, None, message).help(format!("use a number, as in `{name}[0]`"))
         );
     }
     found.or(number).ok_or_else(|| {

@@ -204,7 +204,7 @@ impl<'a> Backup<'a> {
         Ok(backup)
     }
 
-    /// Reports the earlier generations that this one will not supersede, or perhaps should not.
+    /// Warns about existing generations that have a later date, or are from another source or host.
     fn warn_about(&self, earlier: &[Generation]) {
         let is_later = |Generation { trailer, .. }: &&Generation| {
             trailer.complete

@@ -87,7 +87,7 @@ impl Files {
         self.is_staged || root::belongs_to_run(&self.dir)
     }
 
-    /// Opens the place of a new entry, and creates the directories above it.
+    /// Opens the entry's parent directory, creating it if needed.
     fn create_target(&self, source: &Entry) -> Result<Target, Error> {
         if let Some(private) = self.new_root {
             root::create_private(&self.dir, private)

@@ -50,8 +50,6 @@ pub enum Reply {
     Kv(KvOutcome),
     /// The digest that the attempt must run.
     ImagePinned(ImageDigest),
-    /// The run is being retried, and keeps results that may be out of date. The warnings name them.
-    RetriedWithWarnings(Vec<String>),
 }
 
 canonical!(enum Reply {
@@ -62,7 +60,6 @@ canonical!(enum Reply {
     5: Reported { 1: up_to },
     6: Fired { 1: rejected },
     7: Rejected(refusal),
-    8: RetriedWithWarnings(warnings),
     30: Enqueued { 1: notification },
     40: BatchStarted { 1: id },
     42: Emitted { 1: jobs, 2: duplicates },

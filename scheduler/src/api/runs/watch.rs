@@ -8,7 +8,7 @@ use std::time::Duration;
 use berth_proto::v1::{self, ErrorCode, run_event, watch_runs_reply::Message};
 use berth_state::State;
 use berth_types::command::event::EventId;
-use berth_types::id::{JobHandle, RunHandle, RunId};
+use berth_types::id::{JobHandle, RunHandle, RunId, TenantHandle};
 use futures_util::StreamExt;
 use tokio::time::timeout;
 use tonic::Status;
@@ -29,6 +29,8 @@ const RUN_BATCH_MAX: usize = 4_096;
 #[derive(Debug, Clone)]
 pub(in crate::api) struct Selection {
     scope: Scope,
+    /// The caller's tenant, if the watch covers its descendants. `scope` lacks those that are added after it began.
+    subtree: Option<TenantHandle>,
     job: Option<JobHandle>,
     run: Option<RunId>,
     with_tasks: bool,
@@ -51,13 +53,21 @@ impl Selection {
         } else {
             Some(crate::api::jobs::find_job(state, scope, &request.job)?)
         };
-        let scope = if job.is_some_and(|job| state.is_template(job)) { visible } else { scope };
-        Ok(Selection { scope: scope.clone(), job, run, with_tasks: request.with_tasks })
+
+        let spans_tenants = request.tenant.is_empty() || job.is_some_and(|job| state.is_template(job));
+        let scope = if spans_tenants { visible } else { scope };
+        let subtree = if spans_tenants { crate::api::allowed_tenants(visible, state)?.0 } else { None };
+        Ok(Selection { scope: scope.clone(), subtree, job, run, with_tasks: request.with_tasks })
     }
 
     fn includes_job(&self, state: &State, job: JobHandle) -> bool {
         self.job.is_none_or(|wanted| wanted == job || state.is_instance_of(job, wanted))
-            && can_see_job(&self.scope, state, job)
+            && (can_see_job(&self.scope, state, job) || self.is_in_subtree(state, state.job(job).tenant))
+    }
+
+    fn is_in_subtree(&self, state: &State, tenant: TenantHandle) -> bool {
+        let Some(top) = self.subtree else { return false };
+        !state.tenant(tenant).is_deleted() && state.index().quotas.is_within(tenant, Some(top))
     }
 
     fn includes(&self, state: &State, id: RunId) -> bool {
@@ -302,7 +312,8 @@ mod tests {
     }
 
     fn watch(views: Views, seen: Option<EventId>) -> Watch {
-        let selection = Selection { scope: Scope::Everything, job: None, run: None, with_tasks: false };
+        let selection =
+            Selection { scope: Scope::Everything, subtree: None, job: None, run: None, with_tasks: false };
         Watch { views, selection, seen, initial: None, queue: VecDeque::new() }
     }
 

@@ -11,11 +11,15 @@ use berth_proto::v1::{self, ErasureState, ErrorCode};
 use berth_state::State;
 use berth_types::command::{Command, DeleteScope};
 use berth_types::id::{TenantHandle, TenantId};
+use berth_types::job_spec::JobSpec;
 use berth_types::model::{DataHost, TenantContents, Volume};
 use tonic::Status;
 
 use crate::api::authorize::Authorized;
 use crate::api::{allowed_tenants, error_status, failed, invalid, pagination, parse_idempotency_key};
+
+/// Maximum number of job templates that a warning names.
+const NAMED_TEMPLATES_MAX: usize = 10;
 
 pub(super) async fn delete(
     admitted: &Authorized<'_>,
@@ -42,9 +46,10 @@ pub(super) async fn erase(
     };
 
     let view = admitted.read(false).await?;
+    let top = allowed_tenants(admitted.caller_scope(), &view.state)?.0;
     let tenants = view.state.tenants_to_delete(&request.name, scope, id, admin.as_deref());
     let reply = match tenants {
-        Ok(tenants) => preview(&view.state, &tenants),
+        Ok(tenants) => preview(&view.state, &tenants, top),
         // The name may have been released since the first try, whose reply the write finds.
         Err(_) if key.is_some() && !request.dry_run => v1::EraseTenantReply::default(),
         Err(rejection) => return Err(failed(&from_rejection(&rejection))),
@@ -113,15 +118,53 @@ pub(super) async fn release_name(
     Ok(v1::ReleaseTenantNameReply { index, warning })
 }
 
-/// Describes what erasing these tenants deletes. The first is the root.
-fn preview(state: &State, tenants: &[TenantHandle]) -> v1::EraseTenantReply {
+/// Describes what erasing these tenants deletes. The first is the root. `top` is the caller's tenant.
+fn preview(state: &State, tenants: &[TenantHandle], top: Option<TenantHandle>) -> v1::EraseTenantReply {
+    let mut warnings: Vec<String> = Vec::new();
+    warnings.extend(template_warning(state, tenants, top));
+    warnings.extend(lost_namesake_warning(state, tenants));
+
     v1::EraseTenantReply {
         index: 0,
         id: tenants.first().map(|root| state.tenant(*root).id.to_string()).unwrap_or_default(),
         tenants: tenants.iter().map(|tenant| state.tenant(*tenant).name.clone()).collect(),
         contents: Some(total_contents(state, tenants)),
-        warning: lost_namesake_warning(state, tenants).unwrap_or_default(),
+        warning: warnings.join("; also, "),
     }
+}
+
+/// Warns of the templates within `top` that outlive these tenants, and have parameters for them in a retained version.
+fn template_warning(state: &State, tenants: &[TenantHandle], top: Option<TenantHandle>) -> Option<String> {
+    let names: BTreeSet<&str> = tenants.iter().map(|tenant| state.tenant(*tenant).name.as_str()).collect();
+    let has_params = |spec: &JobSpec| {
+        spec.for_each_tenant()
+            .is_some_and(|children| children.params.keys().any(|name| names.contains(name.as_str())))
+    };
+
+    let mut templates = Vec::new();
+    for (handle, job) in state.tables().jobs().iter().filter(|(handle, _)| state.is_template(*handle)) {
+        let owner = state.tenant(job.tenant);
+        let is_erased = owner.is_deleted() || names.contains(owner.name.as_str());
+        if is_erased || !state.index().quotas.is_within(job.tenant, top) {
+            continue;
+        }
+        if state.versions_of(handle).any(|(_, version)| has_params(&version.spec)) {
+            templates.push(format!("`{}/{}`", owner.name, job.name));
+        }
+    }
+    if templates.is_empty() {
+        return None;
+    }
+
+    if let more @ 1.. = templates.len().saturating_sub(NAMED_TEMPLATES_MAX) {
+        templates.truncate(NAMED_TEMPLATES_MAX);
+        templates.push(format!("and {more} more"));
+    }
+    Some(format!(
+        "this does not erase the values under `for_each_tenant.params` in the current or earlier versions of {}; to \
+         remove them, delete each template and apply it again without them",
+        templates.join(", ")
+    ))
 }
 
 /// Warns if a restore has lost a tenant with one of these tenants' names, and a node has reported its volumes.

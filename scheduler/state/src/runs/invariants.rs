@@ -106,6 +106,20 @@ fn step_counters_match_tasks(state: &State) -> Check {
     Ok(())
 }
 
+fn kept_results_name_steps(state: &State) -> Check {
+    for (handle, run) in state.tables.runs().iter() {
+        let Some(retries) = &run.retries else { continue };
+        let steps = run.step_handles().count();
+
+        let is_ordered = retries.kept.is_sorted_by(|left, right| left < right);
+        let is_in_range = retries.kept.iter().all(|kept| usize::from(kept.position) < steps);
+        ensure("kept results are sorted, distinct steps of their run", is_ordered && is_in_range, || {
+            format!("{handle:?} {retries:?}")
+        })?;
+    }
+    Ok(())
+}
+
 fn has_details(state: &State, run: RunHandle) -> bool {
     state.tables.runs().get(run).is_some_and(|record| state.index.run_ids().get(&record.id) == Some(&run))
 }
@@ -384,6 +398,7 @@ fn next_is_ended(state: &AttemptState) -> bool {
 pub(crate) fn check_runs(state: &State) -> Check {
     step_counters_match_tasks(state)?;
     detail_counters_match(state)?;
+    kept_results_name_steps(state)?;
     only_latest_attempt_is_live(state)?;
     timed_waits_have_timers(state)?;
     only_finished_runs_are_compacted(state)?;

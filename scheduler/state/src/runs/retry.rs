@@ -84,10 +84,7 @@ pub(crate) fn retry_run(cx: &mut Change<'_>, retry: &RetryRun) -> Result<Reply, 
         cx.spend_on_reads(reads);
     }
     restart_run(cx, handle, &plan, false);
-
-    let run = cx.state.tables.runs().get(handle);
-    let warnings = run.map(|run| cx.state.retry_warnings(run)).unwrap_or_default();
-    Ok(if warnings.is_empty() { Reply::Done } else { Reply::RetriedWithWarnings(warnings) })
+    Ok(Reply::Done)
 }
 
 /// Retries all tasks of a run because its upstream run was retried. If that is not possible, or would ask again for an

@@ -169,7 +169,6 @@ fn add_replies(hashes: &mut Hashes) {
         Reply::Rejected(Rejection::KeyReused),
     ];
     hashes.add_all("reply", &replies);
-    hashes.add("reply retried", &Reply::RetriedWithWarnings(vec!["kept".into()]));
     let [tenant, task, resource] = ["acme", "load", "cpu"].map(str::to_owned);
     let rejections = [
         Rejection::StaleTerm,

@@ -281,13 +281,19 @@ class AsyncClient:
         return await _runs.get(self._pool, _id(run))
 
     async def runs(
-        self, job: str | None = None, *, active: bool = False, selector: str | None = None
+        self,
+        job: str | None = None,
+        *,
+        active: bool = False,
+        selector: str | None = None,
+        all_tenants: bool = False,
     ) -> AsyncGenerator[Run, None]:
         """Yields the runs of a job or of the tenant, newest first. With `active`, omits finished runs.
 
         `selector` keeps the runs of jobs whose labels match, such as `team=data,tier!=3`.
+        `all_tenants` covers every tenant that the token can see, such as its tenant's descendants.
         """
-        tenant, name = await self._split_name(job or "")
+        tenant, name = await self._select_runs(job, all_tenants)
         request = runs_pb2.ListRunsRequest(tenant=tenant, job=name, active_only=active, selector=selector)
         async for page in self._pool.pages(stubs.Runs.List, request):
             for view in page.runs:
@@ -297,14 +303,18 @@ class AsyncClient:
         """Yields a run now and whenever its `status` changes, until it finishes. May skip a brief status."""
         return _runs.watch(self._pool.reconnecting(), _id(run))
 
-    async def watch_runs(self, job: str | None = None) -> AsyncGenerator[Run, None]:
+    async def watch_runs(
+        self, job: str | None = None, *, all_tenants: bool = False
+    ) -> AsyncGenerator[Run, None]:
         """Yields the active runs of a job or of the tenant, and then each run whose `status` changes.
 
         Never ends. If the servers no longer have the changes that it missed, it logs a warning. It still
         yields the end of each run that it has yielded, possibly twice, but omits runs that began and ended
         in the gap.
+
+        `all_tenants` covers every tenant that the token can see, including those that are created later.
         """
-        tenant, name = await self._split_name(job or "")
+        tenant, name = await self._select_runs(job, all_tenants)
         async with aclosing(_runs.watch_all(self._pool.reconnecting(), tenant, name)) as runs:
             async for run in runs:
                 yield run
@@ -850,6 +860,13 @@ class AsyncClient:
     def _split_token_name(self, name: str) -> tuple[str, str]:
         tenant, slash, short_name = name.rpartition("/")
         return (tenant if slash else self._chosen_tenant), short_name
+
+    async def _select_runs(self, job: str | None, all_tenants: bool) -> tuple[str, str]:
+        if not all_tenants:
+            return await self._split_name(job or "")
+        if job:
+            raise Invalid("a job belongs to one tenant; pass either `job` or `all_tenants`")
+        return "", ""
 
     async def _split_name(self, job: str) -> tuple[str, str]:
         if job.endswith((".yaml", ".yml", ".json")):

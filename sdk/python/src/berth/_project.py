@@ -11,6 +11,7 @@ from typing import Any
 from ._errors import GraphError
 
 ENTRY_POINT = ".berth/run.py"
+"""The servers know this path, and a retry ignores its arguments (`runs/retry/versions.rs`)."""
 _ENTRY_POINT_TEXT = """\
 import os
 

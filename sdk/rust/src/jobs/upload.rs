@@ -110,11 +110,15 @@ impl Upload {
     /// Returns [`Error::Invalid`] if the upload becomes too large. [`Client::upload`] rejects an invalid path.
     pub fn add_file(&mut self, path: &str, content: Vec<u8>) -> Result<(), Error> {
         let blob = blobs::hash(&content);
-        let mut entries = self.entries.clone();
-        entries.insert(path.to_owned(), Entry { executable: false, blob: blob.clone() });
-        check_limits(Path::new(path), &entries)?;
+        let replaced = self.entries.insert(path.to_owned(), Entry { executable: false, blob: blob.clone() });
+        if let Err(error) = check_limits(Path::new(path), &self.entries) {
+            match replaced {
+                Some(entry) => self.entries.insert(path.to_owned(), entry),
+                None => self.entries.remove(path),
+            };
+            return Err(error);
+        }
 
-        self.entries = entries;
         self.sources.insert(blob.digest, Source::Memory(content));
         Ok(())
     }

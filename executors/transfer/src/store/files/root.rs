@@ -1,15 +1,18 @@
 //! The directory that a location names. It is not an entry of any listing.
 
 use std::env;
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
+
+use rustix::fs::{Mode, OFlags};
 
 use crate::store::{Owner, PrivateRoot};
 
 /// The bits of a mode that let all users list and enter a directory.
 const PUBLIC_BITS: u32 = 0o005;
+const GROUP_BITS: u32 = 0o070;
 /// The types of ext4, XFS, Btrfs, ZFS, tmpfs and OverlayFS (see `statfs(2)`), which only one host mounts.
 const LOCAL_FILE_SYSTEMS: [i128; 6] =
     [0xEF53, 0x5846_5342, 0x9123_683E, 0x2FC1_2FC1, 0x0102_1994, 0x794C_7630];
@@ -35,18 +38,28 @@ pub(super) fn create_private(dir: &Path, source: PrivateRoot) -> io::Result<()> 
         return Ok(());
     }
 
-    // A trailing slash would make `lchown` follow a symlink.
+    // A trailing slash would make `open` follow a symlink.
     let dir = dir.components().as_path();
     if let Some(parent) = dir.parent() {
         fs::create_dir_all(parent)?;
     }
-    match DirBuilder::new().mode((source.mode & 0o777) | 0o700).create(dir) {
+    match DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
         created => created?,
     }
 
-    // Only root can give a directory to another user.
-    let _ = lchown(dir, Some(source.owner.uid), Some(source.owner.gid));
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let created = File::from(rustix::fs::open(dir, flags, Mode::empty())?);
+
+    // The rights of the source's group must not go to another group.
+    let mut mode = created.metadata()?.mode() | (source.mode & 0o777);
+    if fchown(&created, None, Some(source.owner.gid)).is_err() {
+        mode &= !GROUP_BITS;
+    }
+
+    // Some file systems have no modes, and only root can give a directory to another user.
+    let _ = created.set_permissions(Permissions::from_mode(mode));
+    let _ = fchown(&created, Some(source.owner.uid), None);
     Ok(())
 }
 

@@ -121,7 +121,7 @@ fn new_destination_is_as_private_as_the_source_directory() -> Result<()> {
     let workspace = source("echo 1 > a; mkdir ../usual")?;
     let usual = workspace.sh("stat -c %a usual")?;
 
-    for (mode, expected) in [("700", "700\n"), ("755", usual.as_str())] {
+    for (mode, expected) in [("700", "700\n"), ("770", "770\n"), ("755", usual.as_str())] {
         workspace.sh(&format!("rm -rf out new; chmod {mode} s"))?;
         for spec in [BACKUP, RESTORE, "from s/\nto new/copy/", "from s/\nto usual/"] {
             workspace.run(spec)?.expect(0, "")?.expect_output("warnings", "")?;

@@ -185,8 +185,8 @@ pub(super) fn owns_nothing(state: &State, tenant: TenantHandle) -> Result<(), Re
     let index = &state.index;
     if let Some((_, job)) = index.instances().range(keys_of(tenant)).next() {
         return Err(Rejection::InUse(format!(
-            "tenant `{}` still has an instance of the job template `{job}`; move the tenant out of its parent with \
-             `berth tenant apply --no-parent`, which deletes its instances",
+            "tenant `{}` still has an instance of the job template `{job}`; add the tenant to the template's \
+             `for_each_tenant.except`, or run `berth tenant erase` to delete it with all that it has",
             state.tenant(tenant).name
         )));
     }

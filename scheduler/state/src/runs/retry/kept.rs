@@ -137,14 +137,16 @@ impl State {
         ] {
             let kept = retries.kept.iter().filter(|kept| kept.input == input);
             let names: Vec<&str> = kept.map(|kept| tasks[usize::from(kept.position)].name.as_str()).collect();
-            let Some(first) = names.first() else { continue };
+            if names.is_empty() {
+                continue;
+            }
 
             let (named, others) = names.split_at(names.len().min(NAMED_TASKS_MAX));
             let named = named.join("`, `");
             let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
             warnings.push(format!(
                 "the retry kept the results of `{named}`{more}, although {cause}; \
-                 to rerun a task, retry from it, as with `--from {first}`"
+                 to rerun a task and those after it, retry with `--from TASK`"
             ));
         }
         warnings

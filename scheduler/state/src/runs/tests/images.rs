@@ -52,8 +52,7 @@ fn assigned(cluster: &Cluster, attempt: AttemptHandle) -> Option<u8> {
 fn retry(cluster: &mut Cluster, current: bool) {
     let run = cluster.state.run(RUN).id;
     let retry = RetryRun { run, from: Vec::new(), current, downstream: false, repair: None };
-    let reply = cluster.execute(Command::RetryRun(retry));
-    assert!(matches!((current, reply), (false, Reply::Done) | (true, Reply::RetriedWithWarnings(_))));
+    assert_eq!(cluster.execute(Command::RetryRun(retry)), Reply::Done);
 }
 
 #[test]

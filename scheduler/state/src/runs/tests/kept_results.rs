@@ -76,8 +76,10 @@ fn assert_retry(cluster: &mut Cluster, from: &[&str], current: bool, expected: &
     let retry = RetryRun { run, from, current, downstream: false, repair: None };
 
     let text = match cluster.execute(Command::RetryRun(retry)) {
-        Reply::Done => SILENT.to_owned(),
-        Reply::RetriedWithWarnings(warnings) => warnings.join("\n"),
+        Reply::Done => {
+            let warnings = cluster.state.retry_warnings(cluster.state.run(RUN));
+            if warnings.is_empty() { SILENT.to_owned() } else { warnings.join("\n") }
+        }
         Reply::Rejected(rejection) => rejection.to_string(),
         other => panic!("{other:?}"),
     };

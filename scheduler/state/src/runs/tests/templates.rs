@@ -163,7 +163,7 @@ fn instances_follow_the_tenant_tree() {
     family.accept(children_of("acme", ["grandchild"]));
     assert!(family.instance("grandchild", "j").is_none());
     family.accept(start("new", "j", 1));
-    family.reject(Command::delete_tenant("new", DeleteScope::IfEmpty), "out of its parent");
+    family.reject(Command::delete_tenant("new", DeleteScope::IfEmpty), "berth tenant erase");
     family.accept(children_of("", ["new"]));
     family.accept(Command::delete_tenant("new", DeleteScope::IfEmpty));
     family.apply(template_with("{ except: [acme] }", "j", SCHEDULED));

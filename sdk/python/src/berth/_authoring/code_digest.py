@@ -11,7 +11,7 @@ import ast
 import hashlib
 import inspect
 import symtable
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import CodeType, FunctionType
@@ -34,28 +34,30 @@ class _Scope:
         self.file = file
         self.parent = parent
         self.definitions: dict[str, list[ast.AST]] = {}
+        """The code that binds each name, in order. An import's attribute has a key such as `os.environ`."""
         self.imports: dict[str, str] = {}
         """The dotted name behind each imported name. That of a relative import starts with dots."""
         self.star_imports: list[str] = []
         self.add_bindings(ast.iter_child_nodes(node))
 
-    def add_bindings(self, nodes: Iterable[ast.AST]) -> None:
+    def add_bindings(self, nodes: Iterable[ast.AST], context: Sequence[ast.AST] = ()) -> None:
+        """`context` has the expressions of the enclosing statements, such as the test of an `if`."""
         for node in nodes:
             if isinstance(node, (ast.Import, ast.ImportFrom)):
                 self._add_import(node)
             elif isinstance(node, _DEFINITIONS):
-                self.definitions.setdefault(node.name, []).append(node)
+                self.definitions.setdefault(node.name, []).extend([*context, node])
             elif isinstance(node, ast.arg):
                 self.definitions.setdefault(node.arg, [])
             elif isinstance(node, ast.Assign):
-                self._assign(node.targets, node)
+                self._assign(node.targets, [*context, node])
             elif isinstance(node, (ast.AnnAssign, ast.AugAssign)):
-                self._assign([node.target], node)
+                self._assign([node.target], [*context, node])
             elif isinstance(node, ast.For):
-                self._assign([node.target], node.iter)
-                self.add_bindings(node.body)
+                self._assign([node.target], [*context, node.iter])
+                self.add_bindings([*node.body, *node.orelse], context)
             elif not isinstance(node, ast.expr) and not _is_main_guard(node):
-                self.add_bindings(ast.iter_child_nodes(node))
+                self.add_bindings(ast.iter_child_nodes(node), [*context, *_header(node)])
 
     def _add_import(self, node: ast.Import | ast.ImportFrom) -> None:
         for alias in node.names:
@@ -70,12 +72,17 @@ class _Scope:
             else:
                 self.imports[alias.asname or alias.name] = prefix + alias.name
 
-    def _assign(self, targets: Iterable[ast.AST], definition: ast.AST) -> None:
+    def _assign(self, targets: Iterable[ast.AST], definitions: list[ast.AST]) -> None:
         for target in targets:
             if isinstance(target, (ast.Tuple, ast.List)):
-                self._assign(target.elts, definition)
-            else:
-                self.definitions.setdefault(_first_name(target), []).append(definition)
+                self._assign(target.elts, definitions)
+                continue
+
+            name = _first_name(target)
+            if name in self.imports:
+                paths = map(_dotted_name, ast.walk(target))
+                name = ".".join(next(path for path in paths if path[:1] == [name])[:2])
+            self.definitions.setdefault(name, []).extend(definitions)
 
     def owner(self, name: str) -> _Scope:
         """Returns the innermost scope that binds a name, or else the module."""
@@ -119,8 +126,8 @@ class Sources:
             return set()
 
         walk = _Walk(self, _project.search_path(module.file, self._root), inputs)
-        # Generated code can be nested too deeply to traverse, which must not keep it from running.
-        with suppress(RecursionError):
+        # Generated code can be too deep to traverse or too large to print, and must still run.
+        with suppress(RecursionError, SyntaxError, ValueError):
             for node, scope in _find_function(code, module.node, module):
                 walk.add_definition(node, scope)
         return walk.parts
@@ -145,14 +152,15 @@ class _Walk:
         self._inputs = inputs
         """The captured variables that stand for parameters or for the results of other tasks."""
         self._seen: set[object] = set()
+        self._dumps: dict[ast.AST, str] = {}
 
     def add_definition(self, node: ast.AST, scope: _Scope) -> None:
-        if node in self._seen:
+        if node in self._dumps:
             return
-        self._seen.add(node)
 
         tree = _normalize(node, scope)
-        self.parts.add(_dump(tree))
+        self._dumps[node] = _dump(tree)
+        self.parts.add(self._dumps[node])
 
         local = _Scope(ast.Pass(), scope.file, scope)
         local.add_bindings(each for each in ast.walk(tree) if isinstance(each, (ast.Import, ast.ImportFrom)))
@@ -167,15 +175,29 @@ class _Walk:
             return
         self._seen.add(key)
 
-        for node in scope.definitions.get(name, []):
-            self.add_definition(node, scope)
+        self._add_bindings(scope, name)
 
         if name in scope.imports:
-            if not self._add_imported(scope, ".".join([scope.imports[name], *attributes])):
+            if self._add_imported(scope, ".".join([scope.imports[name], *attributes])):
+                # The project's own code may read any attribute that is set here.
+                for assigned in scope.definitions:
+                    if assigned.startswith(f"{name}."):
+                        self._add_bindings(scope, assigned)
+            else:
                 self.parts.add(f"import {scope.imports[name]} as {name}")
+                self._add_bindings(scope, ".".join([name, *attributes[:1]]))
         elif name not in scope.definitions:
             for prefix in scope.star_imports:
                 self._add_imported(scope, ".".join([prefix + name, *attributes]))
+
+    def _add_bindings(self, scope: _Scope, name: str) -> None:
+        nodes = scope.definitions.get(name, [])
+        for node in nodes:
+            self.add_definition(node, scope)
+
+        # The parts are a set, but the order of a name's bindings decides its value.
+        if len(nodes) > 1:
+            self.parts.add(";".join(self._dumps[node] for node in nodes))
 
     def _add_imported(self, scope: _Scope, dotted: str) -> bool:
         """Follows a name such as `shop.tax.RATE`. Returns false if it is not in the project."""
@@ -267,6 +289,14 @@ def _first_name(node: ast.AST) -> str:
     if isinstance(node, (ast.Attribute, ast.Subscript, ast.Starred)):
         return _first_name(node.value)
     return node.id if isinstance(node, ast.Name) else ""
+
+
+def _header(node: ast.AST) -> list[ast.expr]:
+    """Returns the expressions of a compound statement on which the values in its body depend."""
+    if isinstance(node, ast.With):
+        # A block without `as`, such as `berth.if_`, provides no value.
+        return [item.context_expr for item in node.items if item.optional_vars]
+    return [child for child in ast.iter_child_nodes(node) if isinstance(child, ast.expr)]
 
 
 def _is_main_guard(node: ast.AST) -> bool:

@@ -18,7 +18,7 @@ from typing import Any, Literal, get_args, get_origin, get_type_hints
 from .. import _context, _project
 from .._decorators import TaskFunction
 from .._errors import GraphError
-from .._runtime import CALL_FILE, DIRECTORY, RETRY_EXIT_CODES, SKIP_EXIT_CODE
+from .._runtime import CALL_FILE, DIRECTORY, PRELOAD_FLAG, RETRY_EXIT_CODES, SKIP_EXIT_CODE, retry_flag
 from .._spec import Job, as_text
 from .._task import secret_variable
 from .._values import to_line
@@ -137,12 +137,9 @@ class FunctionJob(Job):
         _add_secrets(entry)
         secrets = _secrets_of(entry, self._document.get("defaults", {}))
         settings = {"secrets": secrets, "serializer": entry.pop("serializer", None)}
-        exceptions = _replace_exceptions(entry) if "retry" in entry else self._default_exceptions
-        settings["retry"] = {key: list(map(self._class_name, kinds)) for key, kinds in exceptions.items()}
-        settings["has_preload"] = "preload" in {**self._python, **entry.get("python", {}), **entry}
         # Nodes ignore the digest. It makes an edited function a different task for a retry.
         settings["code"] = self._sources.digest(call.function)
-        self._add_program(entry, call.function)
+        self._add_program(entry, call.function, self._runtime_flags(entry))
         entry["files"] = {
             **entry.get("files", {}),
             **call.files,
@@ -150,6 +147,14 @@ class FunctionJob(Job):
             CALL_FILE: self._call_file(call, {key: value for key, value in settings.items() if value}),
         }
         entry["skip_exit_codes"] = [*_as_list(entry.get("skip_exit_codes", [])), SKIP_EXIT_CODE]
+
+    def _runtime_flags(self, entry: dict[str, Any]) -> list[str]:
+        """Returns the settings that cannot change a result. A retry compares the call file, but not these."""
+        exceptions = _replace_exceptions(entry) if "retry" in entry else self._default_exceptions
+        flags = [retry_flag(key, self._class_name(kind)) for key in exceptions for kind in exceptions[key]]
+        if "preload" in {**self._python, **entry.get("python", {}), **entry}:
+            flags.append(PRELOAD_FLAG)
+        return flags
 
     def _class_name(self, kind: type) -> str:
         """Returns the name that a class has on the nodes, where a script is imported as a module."""
@@ -190,8 +195,8 @@ class FunctionJob(Job):
         own = call.fingerprints
         return {name: own[name] for name in own if any(o.fingerprints.get(name) != own[name] for o in others)}
 
-    def _add_program(self, entry: dict[str, Any], function: Any) -> None:
-        arguments = [function.__name__]
+    def _add_program(self, entry: dict[str, Any], function: Any, flags: list[str]) -> None:
+        arguments = [function.__name__, *flags]
         if code := getattr(inspect.unwrap(function), "__code__", None):
             file = Path(code.co_filename).resolve()
             shown = file.relative_to(self._root).as_posix() if file.is_relative_to(self._root) else file.name

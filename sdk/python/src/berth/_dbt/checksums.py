@@ -86,7 +86,7 @@ class Checksums:
         file = self._manifest.files.get(getattr(node, "patch_path", None) or node.file_id)
         entries = getattr(file, "dict_from_yaml", {}).get(f"{node.resource_type}s") or []
         ignored = _TEST_KEYS if node.config.get("persist_docs") else (*_TEST_KEYS, "description")
-        return [_without(entry, ignored) for entry in entries if entry.get("name") == node.name]
+        return _without([entry for entry in entries if entry.get("name") == node.name], ignored)
 
     def _project_settings(self, node: Any) -> Iterator[object]:
         """Yields the settings that `dbt_project.yml` has on the path to the node."""
@@ -138,11 +138,14 @@ def _names(text: str) -> frozenset[str]:
     return frozenset([*names, _ANY_VAR] if _COMPUTED_VAR.search(code) else names)
 
 
-def _without(value: object, keys: tuple[str, ...]) -> object:
-    """Removes keys from a node's properties, and from those of its columns and versions."""
-    if isinstance(value, list):
-        return [_without(item, keys) for item in value]
-    if not isinstance(value, dict):
-        return value
-    kept = {key: item for key, item in value.items() if key not in keys}
-    return {**kept, **{key: _without(kept[key], keys) for key in ("columns", "versions") if key in kept}}
+def _without(entries: list[Any], keys: tuple[str, ...]) -> list[object]:
+    """Removes keys from nodes, columns or versions, and drops the entries that have only a name left."""
+    remaining: list[object] = []
+    for entry in entries:
+        kept = {key: value for key, value in entry.items() if key not in keys}
+        for key in ("columns", "versions"):
+            if nested := _without(kept.pop(key, None) or [], keys):
+                kept[key] = nested
+        if kept.keys() - {"name"}:
+            remaining.append(kept)
+    return remaining

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from .. import _context
 from .._authoring.blocks import _graph
 from .._authoring.placeholders import Placeholder, Variable
 from .._decorators import group, task
@@ -90,6 +91,7 @@ def dbt(
     shared: dict[str, Any] = dict(fields)
     if "memory" not in graph.defaults.get("resources", {}):
         shared["resources"] = {"memory": _MEMORY, **shared.get("resources", {})}
+    _warn_of_ignored_variables(options, shared, graph)
     if single_task:
         _add_packages_of_single_task(path, options, shared, graph)
         return task(name, **shared)(runner.dbt_build)(directory, options)
@@ -120,6 +122,20 @@ def dbt(
             calls[key] = function(directory, options, key, graph_digest, planned.checksum, parsed)
 
     return group(name, **group_fields)(add_tasks)()
+
+
+def _warn_of_ignored_variables(options: Mapping[str, Any], fields: Mapping[str, Any], graph: Graph) -> None:
+    """With `DBT_TARGET`, for example, the user's own `dbt build` does something else than the job."""
+    if _context.call:
+        return
+
+    replaced = {*_environment(fields, graph), *(f"DBT_{option.upper()}" for option in options)}
+    if ignored := sorted(name for name in os.environ if name not in replaced):
+        print(
+            f"warning: the job ignores {', '.join(ignored)} from your environment; "
+            "pass what it needs in `berth.dbt(env=...)`",
+            file=sys.stderr,
+        )
 
 
 def _task_name(name: str, prefix: str) -> str:

@@ -13,6 +13,7 @@ import re
 import signal
 import sys
 import tempfile
+import time
 import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -22,12 +23,14 @@ from pathlib import Path
 from typing import Any
 
 from .. import _context
-from .._runtime.secrets import forms_of
+from .._runtime.secrets import task_secrets
 from .checksums import Checksums, is_ephemeral
 from .inputs import digest, fingerprint, packages, settings, source_files, strings, variables
 
 _BUILT = ("model", "seed", "snapshot", "function")
 _TESTS = ("test", "unit_test")
+_DISTINCTIVE_LENGTH = 12
+"""A shorter secret, such as `password`, can be in dbt's own macros by coincidence."""
 
 
 class DbtError(Exception):
@@ -131,11 +134,13 @@ class _Project:
         self._flags += ["--vars", json.dumps(options.get("vars", {}), default=str, ensure_ascii=False)]
         self._build_flags = ["--full-refresh"] if options.get("full_refresh") else []
         self._events: set[str] = set()
+        # Settings such as `partitions` are often computed from the date, and must agree with the model's SQL.
+        self._dates = [time.gmtime()[:3], time.localtime()[:3]]
         self.selection = _flags(options, ["select", "exclude", "selector"])
         self._manifest: Any = None
         self._tasks: dict[str, Task] | None = None
         if not parsed or not self._restore(parsed):
-            print("Parsing the project again, because it has changed." if parsed else "Parsing the project.")
+            print("Parsing the project again, with other inputs." if parsed else "Parsing the project.")
             self._manifest = None
             self._manifest = self._invoke("parse", "--quiet").result
 
@@ -152,22 +157,36 @@ class _Project:
         return adapter.config
 
     def _fingerprint(self) -> str:
-        return digest([fingerprint(self._config, self._manifest), self.selection])
+        return digest([fingerprint(self._config, self._manifest), self.selection, self._dates])
 
-    def save(self, secrets: Iterable[str]) -> bytes | None:
+    def save(self, secrets: Mapping[str, str]) -> bytes | None:
         """Returns the manifest and the plan for other tasks, unless they may contain a secret."""
         # The private attributes are a lock, and indexes that dbt builds on demand.
         state = {name: value for name, value in vars(self._manifest).items() if not name.startswith("_")}
         # Planning changes the manifest, so it comes second.
         manifest = pickle.dumps(state)
 
-        read = "\0".join(strings(variables(self._config, self._manifest)))
-        visible = "\0".join(strings(settings(self._config)))
-        if any(secret in read or (secret in visible and secret.encode() in manifest) for secret in secrets):
-            print("warning: the parsed project may contain a secret, so every task will parse it again")
+        if leak := self._find_secret(secrets, manifest):
+            print(f"warning: {leak}, so every task will parse the project again; use it only as a password")
             return None
 
         return _header() + zlib.compress(pickle.dumps((self._fingerprint(), manifest, self.plan())))
+
+    def _find_secret(self, secrets: Mapping[str, str], manifest: bytes) -> str | None:
+        """Says which secret the manifest may reveal. No later check can see through its compression."""
+        read = "\0".join(strings(variables(self._config, self._manifest)))
+        visible = "\0".join(strings(settings(self._config)))
+        for text, name in secrets.items():
+            if text in read:
+                return f"the project reads `{name}` through `vars` or `env_var`"
+            # Every manifest names its adapter, whether or not the password is `postgres`.
+            if text == self._manifest.metadata.adapter_type or text.encode() not in manifest:
+                continue
+            if text in visible:
+                return f"the value of `{name}` is also in the target or in dbt_project.yml"
+            if len(text) >= _DISTINCTIVE_LENGTH:
+                return f"the value of `{name}` is also in the project's files"
+        return None
 
     def _restore(self, parsed: bytes) -> bool:
         """Adopts the result of `save`. Returns false if this task's own parse could differ from it."""
@@ -300,15 +319,8 @@ def _exit_early() -> None:
 def dbt_parse(directory: str, options: dict[str, Any]) -> bytes | None:
     """The function of the group's first task. It parses the project for the others."""
     with _open(directory, options) as project:
-        return project.save(_secrets())
-
-
-def _secrets() -> list[str]:
-    """Returns the strings that reveal the secrets and passwords that this task has received."""
-    if not _context.call:
-        return []
-    files = Path(_context.call["directory"]).glob("secret.*")
-    return [form for file in files for form in forms_of(file.read_bytes().decode(errors="replace"))]
+        call = _context.call or {}
+        return project.save(task_secrets(call["directory"], call["secrets"]) if "secrets" in call else {})
 
 
 def dbt_build(

@@ -22,7 +22,9 @@ DIRECTORY = ".berth-call"
 CALL_FILE = f"{DIRECTORY}/call.json"
 SKIP_EXIT_CODE = 219
 RETRY_EXIT_CODES = {"not_on": 221, "on": 220}
-"""What stands for the exception classes in each list of `retry`, in order of precedence."""
+"""Exit codes for the exceptions in `retry.not_on` and `retry.on`, in order of precedence."""
+PRELOAD_FLAG = "--has-preload"
+"""The user has set `preload`, and so needs no advice about it."""
 _UNFINISHED = "unfinished"
 """A file next to the output until there is a result. The agent fails a task that leaves it there."""
 _FINISHED = "finished"
@@ -33,9 +35,15 @@ _STOP_SIGNALS = ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
 _LOG_FORMAT = "%(levelname)s %(filename)s:%(lineno)d %(message)s"
 
 
+def retry_flag(key: str, class_name: str) -> str:
+    """Returns the argument that says that `retry.on` or `retry.not_on` lists an exception class."""
+    return f"--retry-{key.replace('_', '-')}={class_name}"
+
+
 def main(root: str) -> None:
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
-    # The arguments only name the function for people, and would confuse its argument parser.
+    # The arguments would confuse the function's own argument parser.
+    flags = sys.argv[1:]
     del sys.argv[1:]
     # A container may start in a directory of its image.
     os.chdir(root)
@@ -43,7 +51,7 @@ def main(root: str) -> None:
     open(f"{task_dir}/{_UNFINISHED}", "wb").close()
     _raise_on_stop()
     try:
-        _run(root, task_dir)
+        _run(root, task_dir, flags)
     except BaseException as error:
         if isinstance(error, SystemExit) and (error.code is None or isinstance(error.code, int)):
             raise
@@ -71,8 +79,8 @@ def _raise_on_stop() -> None:
     os.register_at_fork(after_in_child=restore)
 
 
-def _run(root: str, task_dir: str) -> None:
-    _context.call = call = {**from_line(_read(CALL_FILE)), "root": root}
+def _run(root: str, task_dir: str, flags: list[str]) -> None:
+    _context.call = call = {**from_line(_read(CALL_FILE)), "root": root, "flags": flags}
     call["directory"] = _move_call_directory(task_dir)
     files = Files(call["directory"], call)
     output_path = os.environ["BERTH_OUTPUT"]
@@ -111,7 +119,7 @@ def _run(root: str, task_dir: str) -> None:
         # A child that the function has forked has no result of its own.
         return
     is_import_slow = import_seconds > max(_SLOW_IMPORT_SECONDS, time.monotonic() - imported_at)
-    if is_import_slow and "has_preload" not in call:
+    if is_import_slow and PRELOAD_FLAG not in flags:
         _suggest_preload(imported, import_seconds)
     # Inline results are part of the servers' state, so the tasks of an array share 16 MiB.
     inline_max = max(256, min(16 << 10, (16 << 20) // int(os.environ["BERTH_TASK_COUNT"])))
@@ -135,8 +143,25 @@ def _extend_search_path(root: str, paths: list[str]) -> None:
     directories = [os.path.normpath(os.path.join(root, path)) for path in paths]
     sys.path[1:1] = directories
 
-    inherited = [os.path.join(root, ".berth"), *directories, os.environ.get("PYTHONPATH")]
+    # `multiprocessing` and joblib pass on `sys.path`, so their workers also get the other directories.
+    exported = [directory for directory in directories if not _may_shadow_libraries(directory)]
+    inherited = [os.path.join(root, ".berth"), *exported, os.environ.get("PYTHONPATH")]
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, inherited))
+
+
+def _may_shadow_libraries(directory: str) -> bool:
+    """Returns true if a directory on `PYTHONPATH` could break an unrelated program, as `email.py` would."""
+    names = set(os.listdir(directory)) if os.path.isdir(directory) else set()
+    # The modules of a package are often named after the libraries that they wrap.
+    if "__init__.py" in names:
+        return True
+
+    # Python 3.9 does not list its modules.
+    standard = getattr(sys, "stdlib_module_names", None) or {
+        name.removesuffix(".py") for name in os.listdir(os.path.dirname(os.__file__))
+    }
+    clashes = (name for name in names if name.removesuffix(".py") in standard)
+    return any(name.endswith(".py") or os.path.exists(f"{directory}/{name}/__init__.py") for name in clashes)
 
 
 def _suggest_preload(modules: set[str], seconds: float) -> None:

@@ -16,7 +16,7 @@ from traceback import TracebackException, extract_tb, walk_tb
 from .. import _context
 from .._task import Skip, Stopped
 from .._values import CodecError
-from . import RETRY_EXIT_CODES, SKIP_EXIT_CODE, imports
+from . import RETRY_EXIT_CODES, SKIP_EXIT_CODE, imports, retry_flag
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 _CAUSES_MAX = 8
@@ -58,10 +58,10 @@ def report(error: BaseException, root: str) -> int:
 
 def _exit_code(error: BaseException) -> int:
     """Tells the servers whether the task's `retry` lists the exception's class or one of its bases."""
-    listed = (_context.call or {}).get("retry", {})
+    flags = (_context.call or {}).get("flags", [])
     classes = {f"{kind.__module__}.{kind.__qualname__}" for kind in type(error).__mro__}
     for key, code in RETRY_EXIT_CODES.items():
-        if classes.intersection(listed.get(key, [])):
+        if any(retry_flag(key, name) in flags for name in classes):
             return code
     return 1
 

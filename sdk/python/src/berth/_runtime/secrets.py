@@ -65,15 +65,24 @@ def _add_backslashes(text: str, special: str) -> str:
     return "".join(f"\\{character}" if character in special else character for character in text)
 
 
+def task_secrets(directory: str, names: list[str]) -> dict[str, str]:
+    """Maps each string that reveals one of this task's secrets to the name of that secret.
+
+    `names` has the name of the secret that is in each of the files `secret.0`, `secret.1` and so on.
+    """
+    forms = {form: "a connection's token" for token in _issued_tokens() for form in forms_of(token)}
+    for number, name in enumerate(names):
+        with open(f"{directory}/secret.{number}", encoding="utf-8") as file:
+            forms.update(dict.fromkeys(forms_of(file.read()), name))
+    return forms
+
+
 class CheckingEncoder(Encoder):
-    """`names` has the name of the secret that is in each of the files `secret.0`, `secret.1` and so on."""
+    """Rejects a value that contains one of the `task_secrets`."""
 
     def __init__(self, directory: str, names: list[str], allow_pickle: bool) -> None:
         super().__init__(allow_pickle)
-        self._names = {form: "a connection's token" for token in _issued_tokens() for form in forms_of(token)}
-        for number, name in enumerate(names):
-            with open(f"{directory}/secret.{number}", encoding="utf-8") as file:
-                self._names.update(dict.fromkeys(forms_of(file.read()), name))
+        self._names = task_secrets(directory, names)
 
     def checked_line(self, value: Any) -> str:
         line = to_line(self.encode(value))
@@ -93,7 +102,7 @@ class CheckingEncoder(Encoder):
 
 @functools.cache
 def _issued_tokens() -> list[str]:
-    """Returns the tokens that the task's SDKs have obtained (ADR 142). The function must have returned."""
+    """Returns the tokens that the task's SDKs have obtained (ADR 142). It must obtain no more."""
     if not (url := urlsplit(os.environ.get("BERTH_ISSUED_TOKENS_URL", ""))).netloc:
         return []
     from http.client import HTTPConnection
