@@ -9,7 +9,7 @@ use std::sync::{PoisonError, RwLock};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use berth_client::api::{MemberRole, NodeState, StatusReply, TenantSpec};
 use berth_client::{Client, Config};
 use tempfile::TempDir;
@@ -190,10 +190,39 @@ impl Cluster {
 
     /// Starts or restarts a server as one of the initial members.
     pub(crate) fn start_server(&mut self, at: usize) -> Result<()> {
+        self.start_member(at, &[])
+    }
+
+    fn start_member(&mut self, at: usize, more_flags: &[&str]) -> Result<()> {
         let id = self.servers[at].id.to_string();
         let peers = self.servers[at].peers.to_string();
         let members = self.members();
-        self.start_server_with(at, &["--id", &id, "--peer-listen", &peers, "--member", &members])
+        let flags = ["--id", &id, "--peer-listen", &peers, "--member", &members];
+        self.start_server_with(at, &[&flags, more_flags].concat())
+    }
+
+    /// Gives the servers certificates, by restarting one at a time. Clients still need no token.
+    pub(crate) async fn enable_tls(&mut self) -> Result<()> {
+        self.kill_server(0)?;
+        self.start_member(0, &["--init-tls"])?;
+        self.wait_for_convergence().await?;
+
+        for at in 1..self.servers.len() {
+            let token = self.join_token("server")?;
+            self.kill_server(at)?;
+            self.start_member(at, &["--join", &token])?;
+            self.wait_for_convergence().await?;
+        }
+        Ok(())
+    }
+
+    /// Creates a join token for a `server` or an `agent`.
+    pub(crate) fn join_token(&self, role: &str) -> Result<String> {
+        let output = self.berth(&["operator", "join-token", role, "-o", "json"])?;
+        ensure!(output.status.success(), "{output:?}");
+
+        let reply: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+        Ok(reply["join"].as_str().context("no join token")?.to_owned())
     }
 
     /// Starts a server with the standard flags plus `flags`, which set its membership.

@@ -63,6 +63,8 @@ fn erasure_leaves_no_marker_despite_a_failover_and_absent_hosts() {
     }
 
     with_cluster(3, async |cluster| {
+        // Servers store secrets only with certificates, and give them only to agents that have one.
+        cluster.enable_tls().await?;
         start_nodes(cluster).await?;
         let report = populate(cluster, "acme")?;
 
@@ -115,15 +117,16 @@ fn erasure_leaves_no_marker_despite_a_failover_and_absent_hosts() {
 /// Starts a node with a shared directory, and one without.
 async fn start_nodes(cluster: &mut Cluster) -> Result<()> {
     for name in NODES {
-        cluster.add_agent(name, "4")?;
+        let at = cluster.add_agent(name, "4")?;
+        cluster.kill_agent(at)?;
+        cluster.agents[at].join = Some(cluster.join_token("agent")?);
     }
 
-    cluster.kill_agent(1)?;
     cluster.agents[1].own_disk = true;
     cluster.agents[1].env.push(("BERTH_AGENT_DISK_RESERVE", "none".to_owned()));
-    cluster.start_agent(1)?;
 
-    for name in NODES {
+    for (at, name) in NODES.into_iter().enumerate() {
+        cluster.start_agent(at)?;
         cluster.wait_for_node(name).await?;
     }
     Ok(())

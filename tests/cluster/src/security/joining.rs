@@ -22,35 +22,7 @@ fn enables_tls_on_running_cluster_without_losing_work() {
         let started = || std::fs::read_to_string(&starts).unwrap_or_default();
         until("a task", READY_TIMEOUT, async || Ok((started() == "x\n").then_some(()))).await?;
 
-        let members = cluster.members();
-        let flags = |cluster: &Cluster, at: usize| {
-            let server = &cluster.servers[at];
-            [
-                ("--id", server.id.to_string()),
-                ("--peer-listen", server.peers.to_string()),
-                ("--member", members.clone()),
-            ]
-        };
-        for at in 0..3 {
-            let join_token = match at {
-                0 => None,
-                _ => {
-                    let output = cluster.berth(&["operator", "join-token", "server", "-o", "json"])?;
-                    check_output(&output, 0, &[])?;
-                    let output: Value = serde_json::from_slice(&output.stdout)?;
-                    Some(output["join"].as_str().context("no join token")?.to_owned())
-                }
-            };
-            cluster.kill_server(at)?;
-            let flags = flags(cluster, at);
-            let mut flags: Vec<&str> = flags.iter().flat_map(|(name, value)| [*name, value]).collect();
-            match &join_token {
-                Some(join_token) => flags.extend(["--join", join_token]),
-                None => flags.push("--init-tls"),
-            }
-            cluster.start_server_with(at, &flags)?;
-            cluster.wait_for_convergence().await?;
-        }
+        cluster.enable_tls().await?;
         // The leader needs a moment to reach the server that started last.
         until("a healthy cluster", READY_TIMEOUT, async || {
             let status = cluster.berth(&["operator", "status"])?;
@@ -62,9 +34,7 @@ fn enables_tls_on_running_cluster_without_losing_work() {
             6,
             &["would be disconnected", ": a.", "join-token agent"],
         )?;
-        let output = cluster.berth(&["operator", "join-token", "agent", "-o", "json"])?;
-        let output: Value = serde_json::from_slice(&output.stdout)?;
-        cluster.agents[0].join = Some(output["join"].as_str().context("no join token")?.to_owned());
+        cluster.agents[0].join = Some(cluster.join_token("agent")?);
         cluster.kill_agent(0)?;
         cluster.start_agent(0)?;
         until("an agent with a certificate", READY_TIMEOUT, async || {
