@@ -5,7 +5,7 @@ use berth_client::{Client, Config};
 use serde_json::Value;
 
 use crate::cli::command_line::check_output;
-use crate::harness::cluster::{Cluster, READY_TIMEOUT, with_cluster};
+use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
 use crate::harness::hosts::Hosts;
 use crate::harness::specs;
 use crate::harness::waiting::until;
