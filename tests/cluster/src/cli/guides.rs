@@ -161,9 +161,9 @@ async fn run_guide(guide: &str, shell: &mut Shell) -> Result<()> {
     for block in text.split("```").skip(1).step_by(2) {
         if let Some(file) = block.strip_prefix("yaml\n# ").or_else(|| block.strip_prefix("python\n# ")) {
             let (name, content) = file.split_once('\n').context("an empty file")?;
-            let path = shell.dir.join(name);
-            fs::create_dir_all(path.parent().context("a file without a directory")?)?;
-            fs::write(path, content)?;
+            // The shell creates the directory, so that its user can edit and delete the file.
+            shell.run(&format!("mkdir -p $(dirname {name})")).await?;
+            fs::write(shell.dir.join(name), content)?;
             continue;
         }
         ensure!(block.starts_with("console\n$ "), "cannot run this block: {block}");
