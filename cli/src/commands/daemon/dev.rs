@@ -3,7 +3,9 @@
 
 mod venv_cache;
 
+use std::fs::{self, Permissions};
 use std::net::SocketAddr;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -55,7 +57,7 @@ pub(crate) struct Dev {
     /// Unix socket for the CLI [default: the path where the CLI looks for a local server]
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
-    /// Host directory that tasks may write to; created if missing, and kept on exit
+    /// Host directory that tasks may write to; created if missing (as root, with mode 777), and kept on exit
     #[arg(long, value_name = "DIR")]
     writable: Vec<PathBuf>,
     /// Notification channels file; it contains secrets, so it must be readable only by you
@@ -128,8 +130,7 @@ impl Dev {
         let server = daemons::start_server(&config, tasks).await?;
         // Run tasks even where sandboxes and network namespaces are unavailable.
         let mounted = self.mounted_dir()?;
-        let create_dir =
-            |dir: &PathBuf| std::fs::create_dir_all(dir).and_then(|()| dir.canonicalize()).map(Into::into);
+        let create_dir = |dir: &PathBuf| create_writable_dir(dir).map(Into::into);
         let all_ports = || vec![Grant { value: PortRange(1..=u16::MAX), tenants: Tenants::all() }];
         let policy = config::Policy {
             writable_paths: self.writable.iter().map(create_dir).collect::<Result<_, _>>()?,
@@ -347,4 +348,34 @@ fn print_banner(
         agent.name,
         server.clients,
     ));
+}
+
+/// Creates a directory that tasks can write to, and returns its canonical path. An existing one keeps its mode.
+fn create_writable_dir(dir: &Path) -> std::io::Result<PathBuf> {
+    if dir.is_dir() {
+        return dir.canonicalize();
+    }
+
+    fs::create_dir_all(dir)?;
+
+    // An agent that runs as root starts tasks as other users.
+    if dir.metadata()?.uid() == 0 {
+        fs::set_permissions(dir, Permissions::from_mode(0o777))?;
+    }
+    dir.canonicalize()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_directory_of_root_is_opened_to_other_users() {
+        let existing = tempfile::tempdir().unwrap();
+        let is_root = existing.path().metadata().unwrap().uid() == 0;
+        let is_open = |dir: &Path| create_writable_dir(dir).unwrap().metadata().unwrap().mode() & 0o002 != 0;
+
+        assert!(!is_open(existing.path()));
+        assert_eq!(is_open(&existing.path().join("new")), is_root);
+    }
 }

@@ -57,7 +57,9 @@ pub(super) fn newly_kept(
 
         let position = step.position;
         let task = &current.tasks[usize::from(position)];
-        if (has_new_upload && may_read_upload(task)) || has_new_packages(state.task_spec(step), task) {
+        let reads_new_upload = has_new_upload && may_read_upload(task);
+        let has_new_packages = has_new_packages(state.task_spec(step), task);
+        if reads_new_upload || has_new_packages || runs_files_of_the_node(current, task) {
             kept.push(KeptResult { position, input: ChangedInput::Files });
         }
         if has_image_tag(task) {
@@ -68,6 +70,11 @@ pub(super) fn newly_kept(
         }
     }
     kept
+}
+
+/// Without an upload, a task's scripts are on its node, where the servers cannot see an edit.
+fn runs_files_of_the_node(job: &JobSpec, task: &TaskSpec) -> bool {
+    job.upload.is_none() && matches!(task.program, ProgramSpec::Exec { .. } | ProgramSpec::Python { .. })
 }
 
 fn may_read_upload(task: &TaskSpec) -> bool {
@@ -131,7 +138,7 @@ impl State {
 
         let mut warnings = Vec::new();
         for (input, cause) in [
-            (ChangedInput::Files, "the job's uploaded files or packages have changed"),
+            (ChangedInput::Files, "the job's files or packages may have changed"),
             (ChangedInput::Image, "an image's tag may have moved"),
             (ChangedInput::ChildJob, "a child job has changed"),
         ] {

@@ -83,7 +83,8 @@ class Node:
         producer = result._producer
         if producer.graph is not self.graph or producer.scope.section != self.scope.section:
             raise GraphError(
-                f"`{self.name}` cannot use {result._label} from outside its job or handler block"
+                f"`{self.name}` cannot use {result._label} from outside its job or handler block; "
+                'to pass a value to a handler, give both tasks a path such as "${run.dir}/value"'
             )
         is_same_item = producer.items is self.items
         if producer.items and is_same_item == bool(result._items):
